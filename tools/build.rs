@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             pages.push(std::fs::read_to_string(entry.path())?);
         }
     }
+
     // The order of a listing differs between machines, and the program must not.
     pages.sort();
     Ok(std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("error_pages.rs"), format!("{pages:?}"))?)

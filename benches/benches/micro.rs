@@ -39,6 +39,7 @@ fn run() -> Result<(), Box<dyn Error>> {
     if !options.selects(Bench::Micro) {
         return Ok(());
     }
+
     let seconds = if options.quick { 1 } else { 5 };
     let mut criterion = Criterion::default().measurement_time(Duration::from_secs(seconds)).sample_size(50);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
@@ -89,6 +90,7 @@ fn reads(criterion: &mut Criterion, dir: &Path) -> Result<(), Box<dyn Error>> {
     for _ in 0..RECORDS {
         log.append(std::iter::repeat_n(RECORD, 100))?;
     }
+
     let mut group = criterion.benchmark_group("read 10,000 records of 100 bytes");
     group.throughput(Throughput::Elements(log.end()));
     group.bench_function("Log::read", |bencher| bencher.iter(|| black_box(log.read(0).count())));

@@ -43,12 +43,16 @@ fn events(codec: Codec, count: u32) -> Result<Batch> {
     let mut random = fastrand::Rng::with_seed(1);
     let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
     for number in 0..count {
-        let (key, time) = (format!("customer-{}", random.u16(..)), 1_700_000_000_000 + i64::from(number));
-        let (order, cents, item) = (random.u64(..), random.u16(..), random.u8(..));
+        let key = format!("customer-{}", random.u16(..));
+        let time = 1_700_000_000_000 + i64::from(number);
+        let order = random.u64(..);
+        let cents = random.u16(..);
+        let item = random.u8(..);
         let value = format!(
             r#"{{"order":"{order:016x}","time":{time},"state":"paid","cents":{cents},"currency":"EUR","item":"article-{item}","source":"web"}}"#
         );
         let pushed = builder.push(TimestampMs(time), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
+
         if pushed.context("make a record")? != Pushed::Taken {
             break;
         }
@@ -66,7 +70,9 @@ fn verified(batch: &Batch) -> Result<usize> {
 }
 
 fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Report> {
-    let (mut checksum, mut records, mut other_thread) = (Vec::new(), Vec::new(), Vec::new());
+    let mut checksum = Vec::new();
+    let mut records = Vec::new();
+    let mut other_thread = Vec::new();
     for _ in 0..samples {
         checksum.push(time_of(|| parsed(batch.bytes()))?);
         records.push(time_of(|| verified(batch))?);
@@ -76,6 +82,7 @@ fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Report> {
             runtime.block_on(both).context("wait for a thread")?
         })?);
     }
+
     let median_us = |times: &[Duration]| median(times).as_secs_f64() * 1e6;
     let decompressed = verified(batch)?;
     Ok(Report::of("codec", batch.codec().name())

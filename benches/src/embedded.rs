@@ -42,6 +42,7 @@ pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
     for (name, append) in &stores {
         operations.push((name, Box::new(|| clock::time_of(|| append(0)))));
     }
+
     let measured = measure(operations, &plan)?;
     let ratios = measured.get(1).zip(measured.first()).and_then(|(ours, sync)| ours.over(sync));
     let name = "1 thread, time over that of a plain write and fdatasync (p50)";

@@ -52,6 +52,7 @@ pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
             Report::at_most("durable append of 1 KiB, p99 over the baseline's", p99, 1.5),
         ]
     });
+
     let small =
         small.table("writers", writers).table("rates", rates).table("targets", of_appends.chain(of_rates));
     let samples = plan.samples.div_ceil(LARGE_SAMPLES_PART);
@@ -72,8 +73,10 @@ fn appends(size: usize, plan: &Plan, folder: &Path) -> Result<(Report, Option<[f
         ("raft-engine append + sync", Box::new(|| raft_engine.once())),
         (APPLY, ours::apply(&at("applied"), batch.clone())?),
     ];
+
     let measured = measure(operations, plan)?;
-    let (sync, calls) = (measured.first(), append.calls_of(COUNTED)?);
+    let sync = measured.first();
+    let calls = append.calls_of(COUNTED)?;
     let calls = Report::of("durable_appends", COUNTED)
         .with("writes", calls.writes)
         .with("syncs", calls.syncs)

@@ -47,7 +47,8 @@ pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
         Some(programs) => std::path::absolute(programs.join("tidelogd"))?,
         None => node::build(folder.parent().unwrap_or(folder))?,
     };
-    let (node, files) = (Node::start(&server, folder)?, new_folder(folder)?);
+    let node = Node::start(&server, folder)?;
+    let files = new_folder(folder)?;
     let (turns, seconds) = if options.quick { (1, 1) } else { (4, 3) };
     let slices = Slices { turns, length: Duration::from_secs(seconds) };
     let measuring = Measuring { node, slices, files: files.path(), value: Payload::new(1, KIB)?.value };
@@ -93,7 +94,9 @@ impl Measuring<'_> {
         let pid = self.node.pid;
         let used = || Ok([usage::cpu_time(pid)?.as_micros().try_into()?, usage::written_bytes(pid)?]);
         let totals = self.slices.measure(loads, || self.node.settle(), used)?;
-        let (mut rows, mut all) = (Vec::new(), [Figures::default(); N]);
+        let mut rows = Vec::new();
+        let mut all = [Figures::default(); N];
+
         for ((name, total), figures) in names.into_iter().zip(totals).zip(&mut all) {
             let Total { records, counted: [cpu_us, written_bytes], .. } = total;
             let each = |sum| ratio(float(sum), float(records.max(1)));
@@ -109,8 +112,10 @@ impl Measuring<'_> {
     }
 
     fn produce(&self) -> Result<Report> {
-        let (topic, Self { node, value, files, .. }) = ("bench-produce", self);
+        let topic = "bench-produce";
+        let Self { node, value, files, .. } = self;
         node.create(topic, PRODUCERS)?;
+
         let loads = [
             (DISK, disk(files, &["batches"], RECORDS)?),
             // The node stores each record twice.
@@ -118,6 +123,7 @@ impl Measuring<'_> {
             ("native clients", produce::native(node, topic, value)?),
             ("Kafka clients", produce::kafka(node, topic, value)?),
         ];
+
         let (report, all) =
             self.compare("four producers, batches of 1,000 records of 1 KiB, durable", loads)?;
         let [_, both, native, kafka] = all.map(|figures| figures.records_per_s);
@@ -129,9 +135,11 @@ impl Measuring<'_> {
     }
 
     fn consume(&self, records: u64) -> Result<Report> {
-        let (topic, Self { node, value, .. }) = ("bench-consume", self);
+        let topic = "bench-consume";
+        let Self { node, value, .. } = self;
         node.create(topic, 1)?;
         produce::fill(node, topic, value, records)?;
+
         let loads = [
             ("the same bytes over TCP, from memory", consume::loopback()?),
             ("native client", consume::native(node, topic)?),
@@ -143,8 +151,10 @@ impl Measuring<'_> {
     }
 
     fn single(&self) -> Result<Report> {
-        let (topic, Self { node, value, files, .. }) = ("bench-single", self);
+        let topic = "bench-single";
+        let Self { node, value, files, .. } = self;
         node.create(topic, 1)?;
+
         let loads = [
             (DISK, disk(files, &["singles"], SINGLES.producers.try_into()?)?),
             ("native client", produce::native_singles(node, topic, value)?),

@@ -68,10 +68,12 @@ fn try_run(bench: Bench, folder: &Path) -> Result<Option<String>> {
     {
         return answer.map(Some);
     }
+
     let options = Options::parse();
     if !options.selects(bench) {
         return Ok(None);
     }
+
     tidelog_tools::files::create_folder(folder)?;
     let report = match bench {
         Bench::Engine => engine::run(&options, folder)?,

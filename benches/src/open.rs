@@ -120,7 +120,8 @@ impl Open<'_> {
         prepare: impl Fn() -> Result<()>,
         baseline: Option<Duration>,
     ) -> Result<()> {
-        let (mut cold, mut warm) = (Vec::new(), Vec::new());
+        let mut cold = Vec::new();
+        let mut warm = Vec::new();
         build::settle(&dir.root)?;
         for _ in 0..self.runs {
             prepare()?;
@@ -130,6 +131,7 @@ impl Open<'_> {
             prepare()?;
             warm.push(child::open_in_a_process(dir, config)?);
         }
+
         let median_ms =
             |all: &[Opened]| milliseconds(median(&Vec::from_iter(all.iter().map(|one| one.took))));
         let one = warm.last().cloned().unwrap_or_default();
@@ -147,6 +149,7 @@ impl Open<'_> {
             .with("heap_kib", one.heap_bytes >> 10)
             .with("heap_bytes_each", one.heap_bytes / each.max(1))
             .with("all_headers_ms", one.all_headers.map(milliseconds));
+
         // A run takes minutes, so it shows its progress.
         eprintln!("{name}: cold {} ms, warm {} ms", median_ms(&cold), median_ms(&warm));
         self.rows.push(row);

@@ -32,7 +32,8 @@ pub(crate) fn all(folder: &Path, record: &Bytes) -> Result<[(&'static str, Box<A
 }
 
 fn redb(path: &Path, record: Bytes) -> Result<Box<Append<'static>>> {
-    let (database, next) = (redb::Database::create(path).context("open redb")?, AtomicU64::new(0));
+    let database = redb::Database::create(path).context("open redb")?;
+    let next = AtomicU64::new(0);
     Ok(Box::new(move |_| {
         let transaction = database.begin_write()?;
         transaction.open_table(RECORDS)?.insert(next.fetch_add(1, Ordering::Relaxed), record.as_ref())?;
@@ -41,7 +42,8 @@ fn redb(path: &Path, record: Bytes) -> Result<Box<Append<'static>>> {
 }
 
 fn fjall(dir: &Path, record: Bytes) -> Result<Box<Append<'static>>> {
-    let (database, next) = (Database::builder(dir).open().context("open fjall")?, AtomicU64::new(0));
+    let database = Database::builder(dir).open().context("open fjall")?;
+    let next = AtomicU64::new(0);
     let records = database.keyspace("records", KeyspaceCreateOptions::default).context("open fjall")?;
     Ok(Box::new(move |_| {
         records.insert(next.fetch_add(1, Ordering::Relaxed).to_be_bytes(), record.as_ref())?;

@@ -45,7 +45,8 @@ pub(crate) struct Series {
 impl Series {
     /// The ratios of its p50 and its p99 to those of `baseline`.
     pub(crate) fn over(&self, baseline: &Self) -> Option<[f64; 2]> {
-        let (own, baseline) = (Percentiles::of(&self.samples)?, Percentiles::of(&baseline.samples)?);
+        let own = Percentiles::of(&self.samples)?;
+        let baseline = Percentiles::of(&baseline.samples)?;
         Some([ratio(own.p50, baseline.p50), ratio(own.p99, baseline.p99)])
     }
 
@@ -90,6 +91,7 @@ pub(crate) fn measure(
     let limit = Limit::of(plan.time_max);
     let warm_up = WARM_UP.min(plan.samples);
     let mut last = Duration::ZERO;
+
     for round in 0..warm_up + plan.samples {
         if limit.is_over() && round > warm_up {
             break;
@@ -134,7 +136,8 @@ mod tests {
             name,
             samples: (1..=100).map(|us| Duration::from_micros(us * step)).collect(),
         };
-        let (sync, append) = (series("sync", 1), series("append", 2));
+        let sync = series("sync", 1);
+        let append = series("append", 2);
         let row = serde_json::to_value(append.row(Some(&sync))).unwrap();
         assert!(row["operation"] == "append" && row["p50_ratio"] == 2.0 && row["p99_ratio"] == 2.0, "{row}");
         assert!(serde_json::to_value(append.row(None)).unwrap()["p50_ratio"].is_null());

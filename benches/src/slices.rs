@@ -53,6 +53,7 @@ impl Slices {
                     load(self.length / 4)?;
                     continue;
                 }
+
                 let before = counters()?;
                 let (records, took) = clock::timed(|| load(self.length));
                 total.records += records?;
@@ -101,6 +102,7 @@ mod tests {
                 Ok(records)
             })
         };
+
         let slices = Slices { turns: 3, length: Duration::ZERO };
         let totals = slices.measure(vec![load(10), load(200)], || Ok(()), || Ok([syncs.get()])).unwrap();
         let found: Vec<_> = totals.iter().map(|total| (total.records, total.counted)).collect();

@@ -30,6 +30,7 @@ fn the_readme_and_the_documentation_show_the_example() {
         readme.contains(&format!("```rust,no_run\n{ORDERS}```\n")),
         "the first example of engine/log/README.md"
     );
+
     let documentation = include_str!("../../engine/log/src/lib.rs");
     let text: String = documentation
         .lines()
@@ -65,6 +66,7 @@ fn no_acknowledged_line_is_lost_by_kill_9() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         let mut lines = program.stdin.take().unwrap();
         let mut offsets = BufReader::new(program.stdout.take().unwrap()).lines();
         for _ in 0..20 + 7 * round {
@@ -73,6 +75,7 @@ fn no_acknowledged_line_is_lost_by_kill_9() {
             acknowledged.insert(offset, format!("line {sent}"));
             sent += 1;
         }
+
         // The program is about to append this line when it is killed.
         writeln!(lines, "line {sent}").unwrap();
         sent += 1;

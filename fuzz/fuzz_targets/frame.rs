@@ -9,7 +9,8 @@ use tidelog_engine::storage::Position;
 
 fuzz_target!(|input: (LogTag32, u64, &[u8])| {
     let (LogTag32(tag), position, bytes) = input;
-    let (tag, position) = (LogTag(tag), Position(position));
+    let tag = LogTag(tag);
+    let position = Position(position);
     let Ok(header) = FrameHeader::decode(bytes) else { return };
     assert_eq!(header.encode(), bytes[..FRAME_HEADER_BYTES], "decoding loses nothing");
     let batch = bytes.get(FRAME_HEADER_BYTES..).unwrap_or_default();

@@ -19,6 +19,7 @@ fuzz_target!(|input: &[u8]| {
     if !api.versions().contains(&version) {
         return;
     }
+
     let Ok((correlation_id, response)) = decode_response(api, version, Bytes::copy_from_slice(frame)) else {
         return;
     };

@@ -50,13 +50,15 @@ fn with_checksums(mut bytes: Vec<u8>) -> Batches {
 fn check(data: PartitionData, from: Offset) {
     let (answer, fault) = Answer::read(data, from, true);
     assert!(fault.is_none() || answer.batches.is_empty());
-    let (mut rest, mut last) = (answer.batches.clone(), None);
+    let mut rest = answer.batches.clone();
+    let mut last = None;
     while let Some(batch) = AnyBatch::take_first(&mut rest, BatchLimits::CAP).unwrap() {
         assert!(batch.base_offset() > last && batch.last_offset() >= Some(from));
         let compared = answer.compare(&batch, true);
         assert!(last.is_some() || compared.is_ok(), "the first batch equals itself");
         last = batch.last_offset();
     }
+
     assert_eq!(answer.next, last.map_or(from, |last| last.plus(1)));
     for is_late in [false, true] {
         let copy = Position {

@@ -94,6 +94,7 @@ fn single_file(known: &FileContext, bytes: &[u8]) {
     let file = disk.open(Path::new("/file"), OpenMode::Read).expect("the file exists");
     let offset = |number: u16| Offset(u64::from(number));
     let position = |number: u16| Position(u64::from(number));
+
     for detail in [Detail::Runs, Detail::EachFrame] {
         let context = Context {
             cluster: known.owner.then_some(CLUSTER),
@@ -143,6 +144,7 @@ fn look(disk: &SimDisk, target: &Target, other: Option<&Target>, trust: Trust, e
     // removed it.
     let sound = trust == Trust::Sound && (embedded || !target.checkpoints.is_empty());
     assert!(!sound || verified.damage.is_empty(), "damage in an undamaged directory: {verified:?}");
+
     let mut intact: BTreeMap<PathBuf, Vec<std::ops::Range<u64>>> = BTreeMap::new();
     for files in &target.logs {
         for (segment, _, map) in verify_log(disk, files, Detail::EachFrame, &mut |_| {}).maps {
@@ -150,14 +152,17 @@ fn look(disk: &SimDisk, target: &Target, other: Option<&Target>, trust: Trust, e
             let frames = map.parts.into_iter().filter(|part| matches!(part.label, Label::Frames { .. }));
             intact.insert(segment.path, frames.map(|part| part.bytes).collect());
         }
+
         for segment in &files.segments {
             let _ = outline(disk, files, segment);
         }
+
         let copy = other.and_then(|other| other.logs.iter().find(|copy| copy.log == files.log));
         if let Some(Ok(compared)) = copy.map(|copy| compare(disk, files, copy)) {
             assert!(trust != Trust::Sound || compared.difference.is_none(), "a copy differs: {compared:?}");
         }
     }
+
     for from in [None, other] {
         for step in plan(disk, target, from, &mut |_| {}).steps {
             spares(&step, intact.get(&step.path).map_or(&[], Vec::as_slice));
@@ -191,6 +196,7 @@ fn dumped(disk: &SimDisk, target: &Target, model: &Model, trust: Trust) -> BTree
                     Err(_) if trust == Trust::Itself => return ControlFlow::Continue(()),
                     Err(error) => panic!("{}, {position}: {error}", path.display()),
                 };
+
                 let base = batch.base_offset().expect("a stored batch has an offset");
                 let known = model.batches.get(&(log, base)).is_some_and(|known| known.contains(&bytes));
                 assert!(known || trust == Trust::Itself, "a batch at {base} of {log} that was never written");

@@ -17,6 +17,7 @@ fuzz_target!(|input: &[u8]| {
         let crc = crc32c::crc32c(covered).to_be_bytes();
         bytes[17..21].copy_from_slice(&crc);
     }
+
     let bytes = Bytes::from(bytes);
     let any = AnyBatch::parse(bytes.clone(), BatchLimits::default());
     if let Ok(any) = &any {
@@ -38,6 +39,7 @@ fuzz_target!(|input: &[u8]| {
         );
         assert_eq!(any.as_ref(), Ok(batch.as_ref()), "readers accept every batch of a transaction");
     }
+
     let Ok(batch) = Batch::parse(bytes.clone(), BatchLimits::default()) else { return };
     assert_eq!(any.as_ref(), Ok(batch.as_ref()), "readers accept every batch of a producer");
     assert_eq!(batch.bytes(), &bytes);

@@ -33,6 +33,7 @@ fuzz_target!(|case: Case| {
             taken.push((key.clone(), value));
         }
     }
+
     let Ok(batch) = builder.build(None) else { return };
     let read: Vec<_> = Records::of_at_most(&batch, UNPACKED_MAX)
         .expect("the batch is within the limit")
@@ -46,6 +47,7 @@ fuzz_target!(|case: Case| {
         let len = bytes.len();
         bytes[21 + usize::from(at) % (len - 21)] ^= value;
     }
+
     let crc = crc32c::crc32c(&bytes[21..]).to_be_bytes();
     bytes[17..21].copy_from_slice(&crc);
     let Ok(batch) = Batch::parse(Bytes::from(bytes), BatchLimits::default()) else { return };

@@ -72,6 +72,7 @@ impl FileLocation {
                 head.extend_from_slice(&u64::from(*base).to_le_bytes());
                 head.resize(80, 0);
                 head.append(&mut bytes);
+
                 let tag = LogTag::of(CLUSTER, id).0.to_le_bytes();
                 for position in checksums::frames(&head) {
                     head[position + 40..position + 48]

@@ -28,6 +28,7 @@ fuzz_target!(|case: Case| {
     for act in damage {
         act.strike(&disk);
     }
+
     let trust = match damage {
         [] => Trust::Sound,
         acts if acts.iter().any(Damage::forges) => Trust::Itself,

@@ -59,11 +59,13 @@ fn embedded(disk: &SimDisk, model: &mut Model, trust: Trust) {
     let Some(first) = opened else { return };
     let seen = inspect_all(&first.1, model, trust);
     drop(first);
+
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
         disk.crash(crash);
         let Some(again) = open_again(open_embedded(disk, trust), trust) else { return };
         goes_on(&seen, &inspect_all(&again.1, model, trust), crash);
     }
+
     disk.crash(Crash::ProcessOnly);
     let Some((engine, logs, read_only)) = open_again(open_embedded(disk, trust), trust) else { return };
     let mut ends = Vec::new();
@@ -82,6 +84,7 @@ fn embedded(disk: &SimDisk, model: &mut Model, trust: Trust) {
             }
         }
     }
+
     drop((engine, logs));
     disk.crash(Crash::LoseUnsynced);
     let Some((_engine, logs, _)) = open_again(open_embedded(disk, trust), trust) else { return };
@@ -99,7 +102,8 @@ type Opened = (Arc<embedded::Engine>, Vec<BatchLog>, Vec<LogId>);
 
 fn open_embedded(disk: &SimDisk, trust: Trust) -> Option<Opened> {
     let engine = crate::open_embedded(disk).ok()?;
-    let (mut logs, mut read_only) = (Vec::new(), Vec::new());
+    let mut logs = Vec::new();
+    let mut read_only = Vec::new();
     for id in LOGS {
         match engine.open_log(id, CONFIG) {
             Ok((log, recovery)) => {
@@ -126,15 +130,18 @@ fn consensus(disk: &SimDisk, model: &mut Model, trust: Trust) {
     let seen = look_at_writers(&writers, model, trust);
     drop(writers);
     drop(_engine);
+
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
         disk.crash(crash);
         let Some(again) = open_again(open_replayed(disk, model, trust), trust) else { return };
         goes_on(&seen, &look_at_writers(&again.1, model, trust), crash);
     }
+
     disk.crash(Crash::ProcessOnly);
     if trust == Trust::Itself {
         return;
     }
+
     let (engine, mut writers) =
         open_replayed(disk, model, trust).expect("a directory that opened once opens again");
     for writer in &mut writers {
@@ -144,6 +151,7 @@ fn consensus(disk: &SimDisk, model: &mut Model, trust: Trust) {
         let appended = writer.append(&batch, stamp).expect("a recovered log accepts appends");
         model.appended(writer.log(), &batch, stamp, appended);
     }
+
     let seen = look_at_writers(&writers, model, trust);
     work::checkpoint(&engine, &writers, model.entries.len() as u64);
     drop(writers);
@@ -165,7 +173,8 @@ fn open_replayed(disk: &SimDisk, model: &Model, trust: Trust) -> Option<(Arc<Eng
 /// Whatever files were lost, after replay each log must start and end where the entries say.
 fn look_at_writers(writers: &[LogWriter], model: &Model, trust: Trust) -> Vec<Seen> {
     let look = |writer: &LogWriter| {
-        let (seen, log) = (look(&writer.reader(), model, trust), writer.log());
+        let seen = look(&writer.reader(), model, trust);
+        let log = writer.log();
         if trust != Trust::Itself {
             let expected = (model.start_of(log), model.end_of_entries(log));
             assert_eq!((seen.start, seen.end), expected, "{log} after all entries");
@@ -195,13 +204,17 @@ fn open_again<T>(opened: Option<T>, trust: Trust) -> Option<T> {
 /// Reads a whole log and checks its rules.
 pub fn look(reader: &LogReader, model: &Model, trust: Trust) -> Seen {
     let reader = reader.seeing(Visible::Appended);
-    let (start, end, log) = (reader.start(), reader.end(), reader.log());
+    let start = reader.start();
+    let end = reader.end();
+    let log = reader.log();
     assert!(start <= end, "{start}..{end}");
+
     if trust == Trust::Sound {
         let durable = model.durable.get(&log).copied().unwrap_or(Offset::ZERO);
         assert!(end >= durable, "{log} ends at {end}, but was durable up to {durable}");
         assert_eq!(start, model.start_of(log), "{log} starts at its last trim");
     }
+
     let mut batches = Vec::new();
     let mut at = start;
     while at < end {
@@ -219,12 +232,14 @@ pub fn look(reader: &LogReader, model: &Model, trust: Trust) -> Seen {
                         next.map_or(base <= at && at <= last, |next| next == base),
                         "{at}: {base}..={last}"
                     );
+
                     next = Some(last.plus(1));
                     if trust != Trust::Itself {
                         holds(model, log, base, &bytes);
                     }
                     batches.push((base, bytes));
                 }
+
                 assert_eq!(Some(read.next), next, "the next read continues after the last batch");
                 at = read.next;
             }
@@ -245,6 +260,7 @@ pub fn look(reader: &LogReader, model: &Model, trust: Trust) -> Seen {
         }
         assert!(batches.len() < BATCHES_MAX, "the log has an end");
     }
+
     assert_eq!(at, end, "no batch reaches beyond the end");
     chains(&reader, &batches, model, trust);
     Seen { start, end, batches }

@@ -57,6 +57,7 @@ pub fn footer(bytes: &mut [u8]) {
     if bytes[begin..begin + 8] != *b"TIDEFOOT" {
         return;
     }
+
     let index = bytes[begin + 48..begin + 56].try_into().map_or(u64::MAX, u64::from_le_bytes);
     let end = bytes.len() - 4;
     if let Some(checked) = usize::try_from(index).ok().and_then(|index| bytes.get(index..end)) {

@@ -154,7 +154,8 @@ impl Damage {
                 bytes.resize((bytes.len() + usize::from(*more)).min(FILE_BYTES_MAX), *with);
             }
             Self::Swap { one, other, .. } => {
-                let (one, other) = (sector_at(bytes, *one), sector_at(bytes, *other));
+                let one = sector_at(bytes, *one);
+                let other = sector_at(bytes, *other);
                 let first = bytes.get(one..one + 512).map(<[u8]>::to_vec);
                 let second = bytes.get(other..other + 512).map(<[u8]>::to_vec);
                 if let (Some(first), Some(second)) = (first, second) {

@@ -89,6 +89,7 @@ pub fn settle(disk: &SimDisk) {
     for path in disk.files() {
         disk.open(&path, OpenMode::ReadWrite).and_then(|file| file.sync()).expect("the file exists");
     }
+
     let mut open = vec![Path::new("/").to_path_buf()];
     while let Some(dir) = open.pop() {
         disk.sync_dir(&dir).expect("the directory exists");

@@ -147,6 +147,7 @@ pub fn make(disk: &SimDisk, mode: Mode, steps: &[Step], ending: Ending) -> Model
             Mode::Consensus => consensus(disk, run, &mut model),
         }
     }
+
     disk.crash(ending.into());
     model
 }
@@ -166,7 +167,8 @@ fn embedded(disk: &SimDisk, steps: &[Step], model: &mut Model) {
             Step::Save { log } => of(log).sync().expect("the disk works"),
             Step::Idle { log } => of(log).idle().expect("the disk works"),
             Step::Trim { log, by } => {
-                let (reader, id) = (of(log).reader(), LOGS[usize::from(log)]);
+                let reader = of(log).reader();
+                let id = LOGS[usize::from(log)];
                 of(log).sync().expect("the disk works");
                 let to = Offset((reader.start().get() + u64::from(by)).min(reader.end().get()));
                 of(log).trim(to).expect("the offset is in the log");
@@ -175,6 +177,7 @@ fn embedded(disk: &SimDisk, steps: &[Step], model: &mut Model) {
             Step::Restart => {}
         }
     }
+
     for (log, id) in logs.iter().zip(LOGS) {
         model.durable.insert(id, log.reader().durable_end());
     }
@@ -225,6 +228,7 @@ pub fn replayed(engine: &Arc<Engine>, model: &Model) -> Option<Vec<LogWriter>> {
         }
         writers.push(writer);
     }
+
     for entry in model.entries.iter().skip(usize::try_from(applied).unwrap_or(usize::MAX)) {
         let of = |log: LogId| usize::from(log == LOGS[1]);
         match entry {
@@ -244,7 +248,8 @@ pub fn checkpoint(engine: &Engine, writers: &[LogWriter], index: u64) {
     let logs = writers
         .iter()
         .map(|writer| {
-            let (state, job) = (writer.state(), writer.sync_target());
+            let state = writer.state();
+            let job = writer.sync_target();
             job.run().expect("the disk works");
             LogCheckpoint {
                 log: writer.log(),
@@ -257,6 +262,7 @@ pub fn checkpoint(engine: &Engine, writers: &[LogWriter], index: u64) {
             }
         })
         .collect();
+
     let entry = EntryId { index: RaftIndex(index), term: Term(1) };
     let checkpoint = Checkpoint {
         group: GROUP,

@@ -88,11 +88,13 @@ impl<'a> Checker<'a> {
 
     /// Checks the next record.
     pub fn record(&mut self, record: &Record) {
-        let (offset, value) = (record.offset, record.value.as_deref().unwrap_or_default());
+        let offset = record.offset;
+        let value = record.value.as_deref().unwrap_or_default();
         if offset != self.next {
             let expected = self.next;
             self.find("gap", || format!("expected offset {expected}, found {offset}"));
         }
+
         self.next = Offset(offset.get().saturating_add(1));
         let Some((stands_for, written)) = Written::read(value) else {
             let shown: String = String::from_utf8_lossy(value).chars().take(60).collect();
@@ -100,6 +102,7 @@ impl<'a> Checker<'a> {
         };
         let Written { writer, number } = written;
         let at = || format!("offset {offset}: record {number} of writer {writer}");
+
         match self.ledger.generation_of(written) {
             None => return self.find("never sent", at),
             Some(generation) if generation != self.log.generation || stands_for != generation => {
@@ -113,12 +116,14 @@ impl<'a> Checker<'a> {
                 }
             }
         }
+
         if self.ledger.was_refused(written) {
             self.find("rejected but present", at);
         }
         if let Some(before) = self.seen.get(&written).copied() {
             return self.find("duplicated", || format!("{} is also at offset {before}", at()));
         }
+
         self.seen.insert(written, offset);
         let last = self.last.insert(writer, number);
         if let Some(last) = last.filter(|last| *last > number) {
@@ -168,6 +173,7 @@ mod tests {
                 ledger.send(writer);
             }
         }
+
         for offset in 0..10 {
             ledger.acknowledged(Written { writer: offset % 2, number: offset / 2 }, LOG, Offset(offset));
         }

@@ -84,6 +84,7 @@ pub(crate) async fn run(doctor: Doctor, profile: Option<&Path>, output: &Output)
         if let (Some(seen), Some(_)) = (&seen, &bundle) {
             contents.add_cluster(seen).await;
         }
+
         let report = match seen {
             Some(seen) => seen.report,
             None => {
@@ -93,6 +94,7 @@ pub(crate) async fn run(doctor: Doctor, profile: Option<&Path>, output: &Output)
                 report
             }
         };
+
         if bundle.is_some() {
             contents.add_node_files("node", &start);
         }
@@ -106,6 +108,7 @@ pub(crate) async fn run(doctor: Doctor, profile: Option<&Path>, output: &Output)
         }
         seen.report
     };
+
     if let Some(path) = bundle {
         if let Err(error) = contents.write(&report, &path) {
             output.print(&report);
@@ -113,6 +116,7 @@ pub(crate) async fn run(doctor: Doctor, profile: Option<&Path>, output: &Output)
         }
         report.bundle = Some(path.display().to_string());
     }
+
     output.print(&report);
     match report.level {
         Some(Level::Healthy) => Ok(()),
@@ -130,11 +134,13 @@ async fn running_node(start: &Start) -> Option<cluster::Seen> {
     let status = addresses::status(&profile, own.id, &own.native, Timeouts::Copy).await.ok()?;
     let mut report = Report::of(format!("cluster of node {} in {}", own.id, dir.display()));
     report.notes.push(format!("node {} runs as process {}, so no second one can start", own.id, status.pid));
+
     let mut of_files = node::examine_running(&dir, start, &settings);
     for found in of_files.diagnoses().filter(|found| found.kind.prevents_start()) {
         let summary = format!("the next start may fail: {}", found.summary);
         report.add(Diagnosis { level: Level::Degraded, summary, ..found.clone() });
     }
+
     report.checked.append(&mut of_files.checked);
     report.skip("raft log, checkpoints and segments of this node, because it runs");
     let layout = start.local.as_ref().map(|(layout, _)| layout.clone());

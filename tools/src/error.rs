@@ -606,6 +606,7 @@ impl CliError {
         if let Self::CommandFailed { code, .. } = self {
             return ExitCode::from(*code);
         }
+
         // As shells report it.
         if let Self::NoCommand { source, .. } = self {
             return ExitCode::from(if source.kind() == io::ErrorKind::NotFound { 127 } else { 126 });
@@ -613,6 +614,7 @@ impl CliError {
         if matches!(self, Self::Client(ClientError::Conflict { .. })) {
             return ExitCode::from(7);
         }
+
         let is_wrong_usage = matches!(
             self,
             Self::NoProfile
@@ -630,6 +632,7 @@ impl CliError {
                 | Self::Operation(OperationError::Offline(OfflineError::NothingHere { .. }))
                 | Self::Repair(RepairError::Offline(OfflineError::NothingHere { .. }))
         );
+
         if is_wrong_usage {
             ExitCode::from(2)
         } else if matches!(

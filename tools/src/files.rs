@@ -147,11 +147,13 @@ pub(crate) fn replace_bytes(path: &Path, bytes: &[u8], access: Access) -> Result
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
+
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         match access {
             Access::Group(group) => share(&file, group, 0o640)?,
             Access::Public | Access::Owner => owners::hand_over(&temporary, path)?,
         }
+
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
@@ -217,6 +219,7 @@ pub(crate) fn move_away(path: &Path) -> Result<Option<PathBuf>> {
     if !exists(path) {
         return Ok(None);
     }
+
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let free = (1..=REPLACED_MAX)
         .map(|number| path.with_file_name(format!("{name}.replaced-{number}")))

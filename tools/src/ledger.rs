@@ -74,11 +74,13 @@ impl Ledger {
             }
             Sizes::Fixed(bytes) => (bytes, false),
         };
+
         let mut value = format!("{generation} {writer} {number} ").into_bytes();
         let bytes = bytes.max(value.len());
         while value.len() < bytes {
             value.extend(rng.u64(..).to_le_bytes());
         }
+
         value.truncate(bytes);
         let key = has_key.then(|| format!("key-{}", rng.u16(..1000)).into());
         NewRecord { key, ..NewRecord::value(value) }

@@ -63,6 +63,7 @@ pub fn main() -> ExitCode {
         runtime.shutdown_background();
         result
     });
+
     match result.and_then(|()| output.check_written()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -76,6 +77,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
     let profile = profiles::resolve(arguments.profile, arguments.command.uses_selected_profile())?;
     let profile = profile.as_deref();
     profile.map_or(Ok(()), |profile| cluster::named::check(&arguments.command, profile, names_profile))?;
+
     let client = || online::reach(profile, Timeouts::Work);
     match arguments.command {
         Command::Dev(flags) => Box::pin(dev::run(flags, output)).await,
@@ -118,8 +120,9 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Segment(segment) => segment::run(segment, output),
         Command::Explain { code } => explain::run(code, output),
         Command::Version => {
-            let (version, os, arch) =
-                (env!("CARGO_PKG_VERSION"), std::env::consts::OS, std::env::consts::ARCH);
+            let version = env!("CARGO_PKG_VERSION");
+            let os = std::env::consts::OS;
+            let arch = std::env::consts::ARCH;
             let json = json!({ "version": version, "os": os, "arch": arch });
             output.show(&format!("tidelog {version} ({os} {arch})"), &json);
             Ok(())

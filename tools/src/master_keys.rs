@@ -49,6 +49,7 @@ pub(crate) fn add_to(path: &Path) -> Result<MasterKeyId> {
     if !known.is_empty() {
         KeySource::File(path.to_owned()).load()?;
     }
+
     let (id, line) = generate()?;
     let gap = if known.is_empty() || known.ends_with('\n') { "" } else { "\n" };
     files::append_secret(path, &format!("{gap}# master key {id}\n{line}\n")).map(|()| id)

@@ -105,7 +105,8 @@ pub(crate) async fn tell_name_after(command: impl Future<Output = Result<()>>) -
 
 /// Begins to ask for the name, if the command runs in [`tell_name_after`].
 fn note_reached(client: &Client) {
-    let (id, client) = (client.cluster_id(), client.clone());
+    let id = client.cluster_id();
+    let client = client.clone();
     let asked = async move { Box::pin(client.admin().cluster_name()).await.ok()? };
     CHANGED.try_with(|changed| changed.set(Some((id, tokio::spawn(asked))))).unwrap_or_default();
 }
@@ -140,10 +141,12 @@ pub(crate) async fn wait_for_answer(client: &Client, profile: Option<&Path>) -> 
     if let Ok(answered) = tokio::time::timeout(NOTICE_AFTER, &mut answer).await {
         return answered.map(|_| note_reached(client)).map_err(CliError::from);
     }
+
     let dir = profile.and_then(Path::parent);
     if let Some(Ok(Some(layout))) = dir.map(Layout::load) {
         layout.check_runs()?;
     }
+
     let notice = progress::notice(&format!("waiting for an answer from {}", nodes(profile)?));
     let answered = answer.await;
     notice.finish_and_clear();

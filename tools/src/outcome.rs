@@ -103,6 +103,7 @@ mod tests {
             "cluster transfer-leader --node 1",
             "cluster rebalance",
         ];
+
         assert!(changing.into_iter().all(changes));
         let reading = [
             "consume a",

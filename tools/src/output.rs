@@ -133,6 +133,7 @@ fn escape_controls(json: String) -> String {
     if !json.contains(is_control) {
         return json;
     }
+
     let escaped = |character| match is_control(character) {
         true => format!("\\u{:04x}", u32::from(character)),
         false => character.to_string(),
@@ -209,6 +210,7 @@ fn aligned(head: &[&str], mut rows: Vec<Vec<String>>) -> String {
             *width = (*width).max(cell.chars().count());
         }
     }
+
     let head: Vec<String> = head.iter().map(|&cell| cell.to_owned()).collect();
     let lines = std::iter::once(&head).chain(&rows).map(|row| {
         let cells = row.iter().zip(&widths).map(|(cell, width)| {

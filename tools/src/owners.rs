@@ -36,6 +36,7 @@ pub(crate) fn hand_over(path: &Path, target: &Path) -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
     }
+
     let path = std::path::absolute(path)?;
     let Some((folder, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
     let folder = open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
@@ -51,6 +52,7 @@ pub(crate) fn hand_over(path: &Path, target: &Path) -> io::Result<()> {
         };
     let found = fstat(&entry)?;
     let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+
     if found.st_uid == 0 && (is_folder || found.st_nlink == 1) {
         std::os::unix::fs::fchown(&entry, Some(owner.st_uid), Some(owner.st_gid))?;
         // The engine syncs only the data of a file.

@@ -57,10 +57,12 @@ fn named_or_selected(given: Option<PathBuf>, may_default: bool) -> Result<Option
         Some(_) => name.is_some(),
         None => may_default,
     };
+
     // A service's user may have a home that it cannot read.
     if !needs_list || folder().is_none_or(|folder| !files::exists(&folder.join(LIST))) {
         return Ok(given);
     }
+
     let list = Profiles::load()?;
     let listed = name.or(list.selected.as_deref()).and_then(|name| list.profiles.get(name)).cloned();
     if let (Some(listed), Some(file)) = (&listed, &given)
@@ -124,6 +126,7 @@ pub(crate) fn write_file<'a>(
         key: PathBuf,
         nodes: Vec<Node>,
     }
+
     let node = |(id, host): (u64, &Host)| {
         let at = |port| Address::new(host.clone(), port);
         Node { id, native: at(NATIVE_PORT).to_string(), admin: format!("https://{}", at(ADMIN_PORT)) }
@@ -160,6 +163,7 @@ impl Profiles {
         if let Some(known) = self.profiles.get(name).filter(|known| *known != path) {
             return refused(format!("it stands for {} already", known.display()));
         }
+
         self.profiles.insert(name.to_owned(), path.to_owned());
         Ok(())
     }

@@ -27,6 +27,7 @@ pub(crate) fn parse(text: &str, now: TimestampMs) -> Option<TimestampMs> {
     if let Some(age_ms) = parse_age_ms(text) {
         return Some(TimestampMs(now.get().saturating_sub(age_ms).max(0)));
     }
+
     // A date contains hyphens, so only the text after it shows whether there is an offset.
     let has_offset = text.get(DATE_BYTES..).is_some_and(|time| time.contains(['Z', 'z', '+', '-', '[']));
     let time: Timestamp = if has_offset {

@@ -103,6 +103,7 @@ impl Retention {
             ("delete.unused.ms", self.delete_unused_after),
             ("delete.retention.ms", self.tombstone_retention),
         ];
+
         let policy = self.compact.then(|| ("cleanup.policy".to_owned(), "compact".to_owned()));
         let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.to_string())));
         own.chain(policy).chain(others).collect()
@@ -250,6 +251,7 @@ mod tests {
         assert_eq!((size_limit("20GiB"), count_limit("5")), (Ok(20 << 30), Ok(5)));
         assert!(age("0s").is_err() && age("7").is_err() && age("-1").is_err());
         assert!(size_limit("0").is_err() && size_limit("-5").is_err() && count_limit("0").is_err());
+
         let retention = Retention { retention_age: Some(1_000), ..Retention::default() };
         let others = vec![("cleanup.policy".to_owned(), "delete".to_owned())];
         assert_eq!(

@@ -31,6 +31,7 @@ fn a_stream_survives_a_paused_and_a_killed_leader() {
     let (second, third) = split_lines(rest, 700);
     cluster.create("flights", &[]);
     cluster.json(&["cursor", "set", "flights", "reader", "0"]);
+
     let mut producer = cluster.produce("flights", "20");
     producer.feed(first);
     cluster.wait_until("700 records", |status| high_watermark(status) == 700);
@@ -46,6 +47,7 @@ fn a_stream_survives_a_paused_and_a_killed_leader() {
     let killed = cluster.leader();
     cluster.kill(killed);
     producer.feed(third);
+
     let (summary, exit_code) = producer.finish();
     assert_eq!((exit_code, number(&summary, "/records")), (Some(0), 2_000), "{summary}");
     assert_eq!((number(&summary, "/first_offset"), number(&summary, "/last_offset")), (0, 1_999));
@@ -53,6 +55,7 @@ fn a_stream_survives_a_paused_and_a_killed_leader() {
         high_watermark(status) == 2_000 && leader_of(status) != Some(killed)
     });
     assert_eq!(number(&cluster.json(&["cursor", "get", "flights", "reader"]), "/offset"), 0);
+
     let listed = cluster.json(&["cursor", "list", "flights"]);
     assert_eq!(listed.pointer("/cursors/0/name").and_then(Value::as_str), Some("reader"), "{listed}");
 
@@ -62,6 +65,7 @@ fn a_stream_survives_a_paused_and_a_killed_leader() {
         let expected = Value::Bool(node == killed);
         assert_eq!(started, Some(&expected), "`up` starts only the node that is down: {brought}");
     }
+
     cluster.wait_until("equal replicas", |status| replicas_agree(status, 2_000));
     for node in 0..3 {
         assert!(cluster.consume_from(node) == input, "node {node} returns the input, byte for byte");
@@ -83,12 +87,14 @@ fn acknowledged_records_survive_the_death_of_all_nodes() {
     let input = flights();
     let (before, after) = split_lines(&input, 700);
     cluster.create("flights", &[]);
+
     let mut producer = cluster.produce("flights", "20");
     producer.feed(before);
     cluster.wait_until("700 records", |status| high_watermark(status) == 700);
     producer.feed(after);
     (0..3).for_each(|node| cluster.kill(node));
     cluster.up();
+
     // The producer may have given up before the cluster returned. Every record that it counted must
     // be there.
     let (summary, _) = producer.finish();
@@ -100,6 +106,7 @@ fn acknowledged_records_survive_the_death_of_all_nodes() {
     let kept = number(&cluster.send("flights", last), "/first_offset");
     assert!(kept >= acknowledged, "{summary}, but only {kept} are there");
     cluster.wait_until("equal replicas", |status| replicas_agree(status, kept + 1));
+
     let expected = [split_lines(&input, usize::try_from(kept).unwrap()).0, last].concat();
     for node in 0..3 {
         assert!(cluster.consume_from(node) == expected, "node {node} returns the beginning of the input");
@@ -114,6 +121,7 @@ fn a_node_that_was_down_for_long_catches_up_by_snapshot() {
     const ROUNDS_MAX: usize = 20;
     let cluster = Cluster::configured(3, "[checkpoint]\nbytes = \"64KiB\"\nseconds = 1\n");
     cluster.create("flights", &["--segment-bytes", "256KiB"]);
+
     let input = flights().repeat(5);
     let rounds = (1..=ROUNDS_MAX).find(|round| {
         cluster.kill(0);
@@ -135,11 +143,13 @@ fn the_demo_succeeds() {
     let extract = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/data/flights-extract.csv.gz");
     let output = output(tidelog().args(["demo", "--json", "--data", extract]));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     for (key, expected) in [("/acknowledged", 2_000), ("/read_back", 2_000), ("/lost", 0), ("/duplicated", 0)]
     {
         assert_eq!(number(&report, key), expected, "{report}");
     }
+
     assert_eq!(report.get("chains_equal"), Some(&Value::Bool(true)), "{report}");
     let killed_after = number(&report, "/killed_after_records");
     assert!((666..2_000).contains(&killed_after), "during the stream: {report}");

@@ -55,6 +55,7 @@ pub(super) fn measure_all(folder: &Path, rounds: u64) -> Result<Vec<(Report, Rep
         ("append: 1000 batches of 1 KiB, together", vec![small.clone(); RECORDS], BATCHES_A_CALL),
         ("append: 1000 batches of 1 KiB, one by one", vec![small.clone(); RECORDS], 1),
     ];
+
     for (at, (name, batches, batches_a_call)) in shapes.into_iter().enumerate() {
         let operations = vec![
             (name, appends(&folder.join(format!("bulk-{at}")), &batches, batches_a_call == 1)?),
@@ -63,17 +64,21 @@ pub(super) fn measure_all(folder: &Path, rounds: u64) -> Result<Vec<(Report, Rep
         let bytes = batches.iter().map(|batch| float(batch.bytes().len())).sum();
         rates.push(rate(&measure(operations, &plan)?, bytes, bytes)?);
     }
+
     let chunks = [
         ("read: batches of 1000 KiB, 1 MiB at once", &one, MIB),
         ("read: batches of 1 KiB, 1 MiB at once", &small, MIB),
         ("read: batches of 1 KiB, 64 KiB at once", &small, 64 * KIB),
     ];
+
     for (at, (name, batch, chunk)) in chunks.into_iter().enumerate() {
         let dir = folder.join(format!("read-{at}"));
         let reader = filled(&dir, batch)?;
         let segment = dir.join("logs/1/0").join(format!("{:020}.seg", 0));
         // The bytes of all batches and the number of reads include the warm-up.
-        let (mut next, mut bytes, mut reads) = (Offset::ZERO, 0, 0);
+        let mut next = Offset::ZERO;
+        let mut bytes = 0;
+        let mut reads = 0;
         let read: Operation<'_> = Box::new(|| {
             let from = if next < reader.end() { next } else { Offset::ZERO };
             let (read, took) = clock::timed(|| reader.read(from, chunk));
@@ -83,8 +88,9 @@ pub(super) fn measure_all(folder: &Path, rounds: u64) -> Result<Vec<(Report, Rep
             reads += 1;
             Ok(took)
         });
-        let (raw, checked) =
-            (raw_reads(&segment, chunk, 1, |_| 0)?, raw_reads(&segment, chunk, 2, crc32_iscsi)?);
+
+        let raw = raw_reads(&segment, chunk, 1, |_| 0)?;
+        let checked = raw_reads(&segment, chunk, 2, crc32_iscsi)?;
         let plan = Plan { samples: rounds * u64::try_from(MIB / chunk)?, ..plan };
         let series = measure(vec![(name, read), ("raw", raw), ("checked", checked)], &plan)?;
         rates.push(rate(&series, float(bytes) / float(reads), float(chunk))?);
@@ -100,7 +106,8 @@ fn rate(series: &[Series], bytes: f64, raw_bytes: f64) -> Result<(Report, Report
         bytes / float(MIB) * float(series.samples.len())
             / series.samples.iter().sum::<Duration>().as_secs_f64()
     };
-    let (found, baseline) = (mib_per_s(ours, bytes), mib_per_s(raw, raw_bytes));
+    let found = mib_per_s(ours, bytes);
+    let baseline = mib_per_s(raw, raw_bytes);
     let typical = |series: &Series, bytes: f64| bytes / median(&series.samples).as_secs_f64();
     let of_medians = |baseline: &Series| ratio(typical(ours, bytes), typical(baseline, raw_bytes));
     let row = Report::of("operation", ours.name)
@@ -130,7 +137,8 @@ fn appends<'a>(dir: &Path, batches: &'a [Batch], is_one_by_one: bool) -> Result<
 fn raw_writes(path: &Path, batches: &[Batch], a_call: usize) -> Result<Operation<'static>> {
     let file = File::create_new(path).context("make a file")?;
     let joined = |batches: &[Batch]| batches.iter().flat_map(|batch| batch.bytes().iter().copied()).collect();
-    let (calls, mut position): (Vec<Bytes>, u64) = (batches.chunks(a_call).map(joined).collect(), 0);
+    let calls: Vec<Bytes> = batches.chunks(a_call).map(joined).collect();
+    let mut position: u64 = 0;
     Ok(Box::new(move || {
         clock::time_of(|| {
             for bytes in &calls {
@@ -157,7 +165,9 @@ fn filled(dir: &Path, batch: &Batch) -> Result<LogReader> {
 /// into the file.
 fn raw_reads(path: &Path, chunk: usize, thirds: u64, check: fn(&[u8]) -> u32) -> Result<Operation<'static>> {
     let file = File::open(path).context("open a segment")?;
-    let (mut buffer, len, mut next) = (vec![0; chunk], u64::try_from(chunk)?, READ_BYTES / 3 * thirds);
+    let mut buffer = vec![0; chunk];
+    let len = u64::try_from(chunk)?;
+    let mut next = READ_BYTES / 3 * thirds;
     Ok(Box::new(move || {
         let position = if next + len > READ_BYTES { 0 } else { next };
         next = position + len;

@@ -33,12 +33,14 @@ pub(super) fn measure(folder: &Path, payload: &Payload, length: Duration) -> Res
     let to_raft_engine = |writer| raft_engine.append(writer);
     let mut cases =
         Vec::from([1, 4, 16, 64].map(|writers| Case { name: "engine, one log", writers, append: &to_one }));
+
     cases.push(Case { name: "engine, 64 logs", writers: 64, append: &to_each });
     cases.extend([1, 64].map(|writers| Case { name: "raft-engine", writers, append: &to_raft_engine }));
     #[cfg(feature = "peers")]
     let okaywal = crate::peers::okaywal(&folder.join("many-okaywal"), bytes.clone())?;
     #[cfg(feature = "peers")]
     cases.extend([1, 64].map(|writers| Case { name: "okaywal", writers, append: &okaywal }));
+
     let totals = writers::measure(&cases, length, || raft_engine.compact(), || storage.calls().syncs)?;
     Ok(writers::rows(&cases, &totals))
 }

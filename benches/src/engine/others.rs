@@ -51,6 +51,7 @@ impl RaftEngine {
             prefill_limit: Some(ReadableSize::mb(64)),
             ..Config::default()
         };
+
         let engine = Engine::open(config).context("open raft-engine")?;
         // The first file is created empty. This moves on to one that is filled with zeros.
         engine.purge_manager().must_purge_all_stale();

@@ -24,11 +24,13 @@ const RESPONSE_BYTES: usize = 4 * MIB;
 
 /// A consumer that uses Kafka's protocol.
 pub(super) fn kafka<'a>(node: &Node, topic: &'a str) -> Result<Load<'a>> {
-    let (mut connection, mut next) = (Connection::open(node.kafka)?, 0);
+    let mut connection = Connection::open(node.kafka)?;
+    let mut next = 0;
     let partition_max_bytes = RESPONSE_BYTES.try_into()?;
     let from = move |fetch_offset| FetchPartition { fetch_offset, partition_max_bytes, ..Default::default() };
     Ok(Box::new(move |length| {
-        let (limit, mut records) = (Limit::of(length), 0);
+        let limit = Limit::of(length);
+        let mut records = 0;
         connection.send_fetch(topic, from(next))?;
         loop {
             let partition = connection.fetched()?;
@@ -40,19 +42,23 @@ pub(super) fn kafka<'a>(node: &Node, topic: &'a str) -> Result<Load<'a>> {
                 next = batch.last_offset().map_or(next, |last| last.get().cast_signed() + 1);
                 batches.push(batch);
             }
+
             if next >= partition.high_watermark {
                 next = 0;
             }
+
             let is_over = limit.is_over();
             if !is_over {
                 connection.send_fetch(topic, from(next))?;
             }
+
             for batch in &batches {
                 for record in Records::of(batch).context("read a batch")? {
                     record.context("read a record")?;
                     records += 1;
                 }
             }
+
             if is_over {
                 return Ok(records);
             }
@@ -83,9 +89,11 @@ pub(super) fn loopback() -> Result<Load<'static>> {
     let (mut sending, _) = listener.accept()?;
     // Ends with the connection.
     std::thread::spawn(move || {
-        let (mut request, response) = ([0], vec![7; RESPONSE_BYTES]);
+        let mut request = [0];
+        let response = vec![7; RESPONSE_BYTES];
         while sending.read_exact(&mut request).and_then(|()| sending.write_all(&response)).is_ok() {}
     });
+
     let mut received = vec![0; RESPONSE_BYTES];
     Ok(Box::new(move |length| {
         repeat(length, || {

@@ -57,6 +57,7 @@ pub(super) fn measure(node: &Node, value: &Bytes, quick: bool) -> Result<Report>
     node.create(TOPIC, 2)?;
     eprintln!("measuring: a busy client beside {CONNECTIONS} others");
     allow_open_files()?;
+
     let mut busy = KafkaProducers::open(node, TOPIC, 0, value, Shape { producers: 1, ..SINGLES })?;
     let mut append = || clock::time_of(|| busy.produce(|sent| sent == 0));
     let samples = if quick { SAMPLES_QUICK } else { SAMPLES };
@@ -65,15 +66,20 @@ pub(super) fn measure(node: &Node, value: &Bytes, quick: bool) -> Result<Report>
         (0..samples).try_for_each(|_| append().map(|took| into.push(took)))?;
         usage::resident_kib(node.pid).context("ask for the memory of the node")
     };
+
     appends(&mut Vec::new())?;
     let files = node.open_files()?;
-    let (mut alone, mut beside, mut resident_kib) = (Vec::new(), Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut beside = Vec::new();
+    let mut resident_kib = Vec::new();
+
     for _ in 0..ROUNDS {
         let without = appends(&mut alone)?;
         let connections = connect(node)?;
         let with = appends(&mut beside)?;
         resident_kib.push([without, with]);
         drop(connections);
+
         let limit = Limit::of(CLOSED_WITHIN);
         // The node may have opened some files of its own.
         while node.open_files()? > files + usize::try_from(TENTH).unwrap_or(0) {
@@ -81,6 +87,7 @@ pub(super) fn measure(node: &Node, value: &Bytes, quick: bool) -> Result<Report>
             clock::pause(PIECE_EVERY);
         }
     }
+
     let p99 = |samples: &[Duration]| Percentiles::of(samples).unwrap_or_default().p99;
     let slower = ratio(p99(&beside), p99(&alone));
     let [without, first] = resident_kib.first().copied().unwrap_or_default();
@@ -95,6 +102,7 @@ pub(super) fn measure(node: &Node, value: &Bytes, quick: bool) -> Result<Report>
     let rounds = resident_kib
         .into_iter()
         .map(|[without, with]| Report::of("resident_kib_alone", without).with("resident_kib_beside", with));
+
     Ok(Report::of("work", format!("a busy client beside {CONNECTIONS} connections that do little"))
         .table("latencies", [Report::latency("alone", &alone), Report::latency("beside the others", &beside)])
         .table("rounds", rounds)
@@ -111,16 +119,19 @@ fn allow_open_files() -> Result<()> {
 /// Opens the connections. Each has received an answer on return. They end when the result is
 /// dropped.
 fn connect(node: &Node) -> Result<JoinSet<()>> {
-    let (mut connections, ready) = (JoinSet::new(), Arc::new(Semaphore::new(0)));
+    let mut connections = JoinSet::new();
+    let ready = Arc::new(Semaphore::new(0));
     let _inside = node.host.runtime.enter();
     for number in 0..CONNECTIONS {
-        let (address, ready) = (node.kafka, Arc::clone(&ready));
+        let address = node.kafka;
+        let ready = Arc::clone(&ready);
         connections.spawn(async move {
             if let Err(error) = live(address, number % TENTH, &ready).await {
                 eprintln!("one of the other connections ended: {error}");
             }
         });
     }
+
     let all = tokio::time::timeout(Duration::from_secs(20), ready.acquire_many(CONNECTIONS));
     node.host.runtime.block_on(all).context("open the other connections")??.forget();
     Ok(connections)
@@ -133,6 +144,7 @@ async fn live(address: SocketAddr, habit: u32, ready: &Semaphore) -> std::io::Re
     stream.write_all(&hello).await?;
     answer(&mut stream).await?;
     ready.add_permits(1);
+
     match habit {
         0 => loop {
             // No record ever comes to partition 1.

@@ -36,11 +36,13 @@ pub(super) fn build(target: &Path) -> Result<PathBuf> {
         .arg("--target-dir")
         .arg(target)
         .stderr(Stdio::inherit());
+
     for (name, _) in std::env::vars_os() {
         if OF_THIS_PACKAGE.iter().any(|start| name.to_string_lossy().starts_with(start)) {
             cargo.env_remove(name);
         }
     }
+
     let built = cargo.output().context("run cargo")?;
     ensure!(built.status.success(), "run {cargo:?}: {}", built.status);
     let messages = serde_json::Deserializer::from_slice(&built.stdout).into_iter::<serde_json::Value>();
@@ -98,7 +100,8 @@ impl Drop for Host {
 impl Node {
     /// Starts `server` with its data below `parent`. It is ready on return.
     pub(super) fn start(server: &Path, parent: &Path) -> Result<Self> {
-        let (host, shape) = (Host::new(parent)?, Shape { nodes: Some(1), ..Shape::default() });
+        let host = Host::new(parent)?;
+        let shape = Shape { nodes: Some(1), ..Shape::default() };
         let layout =
             host.runtime.block_on(local::start(host.folder.path(), shape, server, START_SECONDS))?.layout;
         let profile = Profile::load(&layout.profile())?;

@@ -72,13 +72,15 @@ impl<'a> KafkaProducers<'a> {
     /// Keeps batches in flight while `more` accepts the number of sent records. Returns that number once all
     /// are durable.
     pub(super) fn produce(&mut self, more: impl Fn(u64) -> bool) -> Result<u64> {
-        let (mut in_flight, mut sent) = (0, 0);
+        let mut in_flight = 0;
+        let mut sent = 0;
         loop {
             while in_flight < self.shape.producers * self.shape.in_flight && more(sent) {
                 self.put_batch()?;
                 in_flight += 1;
                 sent += u64::from(self.shape.records);
             }
+
             if in_flight == 0 {
                 return Ok(sent);
             }
@@ -86,6 +88,7 @@ impl<'a> KafkaProducers<'a> {
             if !self.connection.has_more() {
                 self.connection.flush()?;
             }
+
             self.connection.acknowledged()?;
             in_flight -= 1;
         }
@@ -98,6 +101,7 @@ impl<'a> KafkaProducers<'a> {
             let pushed = builder.push(clock::wall(), None, Some(self.value), &[])?;
             ensure!(pushed != Pushed::Full, "the batch is full");
         }
+
         let stamp = self.stamps.pop_front().context("there is no producer")?;
         let first_sequence = stamp.first_sequence.wrapping_add_unsigned(self.shape.records) & i32::MAX;
         self.stamps.push_back(ProducerStamp { first_sequence, ..stamp });
@@ -117,7 +121,9 @@ pub(super) fn kafka_singles<'a>(node: &Node, topic: &'a str, value: &'a [u8]) ->
 
 /// Single records from producers of one native client.
 pub(super) fn native_singles<'a>(node: &'a Node, channel: &str, value: &Bytes) -> Result<Load<'a>> {
-    let (runtime, clients, channels) = (&node.host.runtime, [node.client.clone()], [channel.to_owned()]);
+    let runtime = &node.host.runtime;
+    let clients = [node.client.clone()];
+    let channels = [channel.to_owned()];
     let mut load = runtime
         .block_on(load::Load::open(&clients, &channels, SINGLES.producers, value))
         .context("make a producer")?;
@@ -145,7 +151,8 @@ pub(super) fn fill(node: &Node, topic: &str, value: &[u8], records: u64) -> Resu
 
 /// Native producers, each with a client and a task of its own.
 pub(super) fn native<'a>(node: &'a Node, channel: &str, value: &'a Bytes) -> Result<Load<'a>> {
-    let (runtime, mut producers) = (&node.host.runtime, Vec::new());
+    let runtime = &node.host.runtime;
+    let mut producers = Vec::new();
     for _ in 0..PRODUCERS {
         let options = ProducerOptions {
             batch_bytes: BATCH_BYTES_DEFAULT,
@@ -160,6 +167,7 @@ pub(super) fn native<'a>(node: &'a Node, channel: &str, value: &'a Bytes) -> Res
         };
         producers.push(Arc::new(runtime.block_on(opening).context("make a producer")?));
     }
+
     Ok(Box::new(move |length| {
         let limit = Limit::of(length);
         let tasks = (0..).zip(&producers).map(|(partition, producer)| {

@@ -83,6 +83,7 @@ impl Directory {
         let (log, _) = engine.open_log(log(0), config).context("open a log")?;
         let payload = Payload::new(RECORDS_LARGE, 1 << 10)?;
         let bytes = u64::try_from(payload.batch.bytes().len()).unwrap_or(u64::MAX);
+
         // A frame header has 48 bytes, and a segment header 80.
         let batches = (config.segment_bytes - 80) / (bytes + 48) * segments;
         let records = u64::try_from(RECORDS_LARGE).unwrap_or(u64::MAX);

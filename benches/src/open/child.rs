@@ -46,6 +46,7 @@ pub(crate) fn open_in_a_process(dir: &Directory, config: LogConfig) -> Result<Op
     };
     let mut command = Command::new(&program);
     command.arg(OPENED).arg(mode).arg(config.segment_bytes.to_string()).arg(&dir.root);
+
     let output = command.output().context("start a process that opens the logs")?;
     ensure!(output.status.success(), "run {command:?}: {}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).context("read what the opening process says")
@@ -57,6 +58,7 @@ pub(crate) fn answer(arguments: &[String]) -> Option<Result<String>> {
     if first != OPENED {
         return None;
     }
+
     let config = LogConfig { segment_bytes: segment_bytes.parse().ok()?, ..LogConfig::default() };
     let opened = match mode.as_str() {
         "consensus" => consensus(&PathBuf::from(dir)),
@@ -76,11 +78,13 @@ fn consensus(dir: &Path) -> Result<Opened> {
             .iter()
             .map(|log| LogToOpen { log: log.log, config: log.config, state: Some(&log.state) })
             .collect();
+
         // The recovery reports are dropped here, so that only the logs count.
         let opened: Result<Vec<_>, _> =
             engine.open_logs(&wanted).into_iter().map(|opened| opened.map(|(writer, _)| writer)).collect();
         anyhow::Ok((engine, opened.context("open a log")?))
     });
+
     let (engine, logs) = opened?;
     let mut told = tell(&engine, took, before)?;
     if let [writer] = logs.as_slice() {

@@ -90,6 +90,7 @@ impl Channels<'_> {
                 channels.len()
             ));
         }
+
         let denied: Vec<_> =
             channels.iter().map(|channel| self.check_creation(&channel.name).err()).collect();
         let allowed = channels.into_iter().zip(&denied).filter(|(_, denied)| denied.is_none());
@@ -134,6 +135,7 @@ impl Channels<'_> {
                 epoch_base: epoch_base_at(self.context.attached()?.append_time()),
             },
         };
+
         let command = MetaCommand::CreateChannels { channels: new, settings: settings.stored.clone(), start };
         let deadline = self.context.deadline();
         let created = match self.context.change_catalogue(command).await? {
@@ -141,6 +143,7 @@ impl Channels<'_> {
             outcome => return Err(BrokerError::unexpected(&outcome)),
         };
         let mut results = Vec::with_capacity(created.len());
+
         for ((name, uuid), created) in named.into_iter().zip(created) {
             results.push(match created {
                 Ok(generation) => {
@@ -161,6 +164,7 @@ impl Channels<'_> {
             // The client asks again, and the mirror may have created the channel by then.
             return Err(BrokerError::UnknownChannel { name: new.name });
         }
+
         self.context.meta_leader().ok_or(ProposeError::NoLeader { group: GroupId::META })?;
         let deadline = self.context.deadline();
         match self.create_channel(new).await {
@@ -179,6 +183,7 @@ impl Channels<'_> {
         if name.len() > TEXT_BYTES_MAX {
             return Err(invalid_request!("channel name: at most 249 characters are allowed"));
         }
+
         let segment_bytes = segment_bytes.unwrap_or(self.context.limits().segment_bytes);
         let uuid = random_uuid(self.context.effects().random.as_ref())?;
         Ok(channels::NewChannel { name, uuid, partitions, replicas, segment_bytes })
@@ -213,6 +218,7 @@ impl Channels<'_> {
         if changes.is_empty() {
             return self.grow(name, generation, partitions).await;
         }
+
         self.change_settings_of(name, generation, changes, true).await?;
         self.grow(name, generation, partitions).await?;
         self.change_settings_of(name, generation, changes, false).await.map_err(|error| {
@@ -225,12 +231,14 @@ impl Channels<'_> {
         let deadline = self.context.deadline();
         // Another node may have created the channel a moment ago.
         self.context.catch_up_catalogue().await;
+
         let known = self.context.open()?.catalogue();
         let generation = check_generation(asked, settings::existing(&known, name)?.generation)?;
         let more = partitions.saturating_sub(known.channel_of(generation).map_or(0, Channel::partitions));
         let _shares = self.admit_partitions(0, more.into())?;
         let change = ChannelChange::Partitions { count: partitions };
         self.context.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await?;
+
         let partitions = usize::try_from(partitions).unwrap_or(usize::MAX);
         let has_grown = |channel: &Channel| channel.groups.len() >= partitions && !channel.is_growing();
         self.context.until(deadline, |now| now.channel_of(generation).is_none_or(has_grown)).await
@@ -253,8 +261,8 @@ impl Channels<'_> {
         self,
         wanted: &[(&str, Option<Generation>)],
     ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
-        let (deadline, retry_until) =
-            (self.context.deadline(), self.context.effects().after(self.context.retry_time()));
+        let deadline = self.context.deadline();
+        let retry_until = self.context.effects().after(self.context.retry_time());
         // An outdated catalogue would lack a new channel, or name a generation that is deleted already.
         while !self.context.catch_up_catalogue().await {
             self.context.open()?;
@@ -263,6 +271,7 @@ impl Channels<'_> {
             }
             self.context.effects().sleep(CATCH_UP_PAUSE).await;
         }
+
         let catalogue = self.context.open()?.catalogue();
         let found = wanted.iter().map(|(name, generation)| self.deletable(&catalogue, name, *generation));
         let mut found: Vec<_> = found.collect();
@@ -277,6 +286,7 @@ impl Channels<'_> {
                 }
             }
         }
+
         let mut results = Vec::with_capacity(found.len());
         for generation in found {
             results.push(match generation {
@@ -318,6 +328,7 @@ impl Channels<'_> {
         if handle.log_start(log).is_none_or(|start| to > start) {
             self.context.admit_changes(1).await?;
         }
+
         handle.wait_for_trim(log, to).await;
         let before = handle.log_start(log).unwrap_or_default();
         let command = Command::Log { log, command: LogCommand::SetLogStart { start: to } };
@@ -326,6 +337,7 @@ impl Channels<'_> {
             let text = format!("may have deleted the offsets {before}..{to} in {}", handle.describe_log(log));
             self.context.record_event(EventKind::Trim, text).await?;
         }
+
         match outcome? {
             Outcome::LogStartSet { start } => self.record_trim(log, before, to).await.map(|()| start),
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
@@ -342,6 +354,7 @@ impl Channels<'_> {
             let text = format!("asked to delete the offsets before {to} in {of}, which were gone");
             self.context.record_repetition(EventKind::Trim, text).await?;
         }
+
         self.context.note_recorded_trim(log, to);
         Ok(())
     }
@@ -423,6 +436,7 @@ impl Channels<'_> {
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
             return Err(invalid_request!("cursor name: 1 to 255 bytes are allowed"));
         }
+
         let existed = handle.readers().cursors_as_set(log).is_some_and(|all| all.contains_key(&name));
         let command = if let Some(offset) = offset {
             LogCommand::SetCursor { name: name.clone(), offset }
@@ -430,6 +444,7 @@ impl Channels<'_> {
             self.context.admit_changes(usize::from(existed)).await?;
             LogCommand::DeleteCursor { name: name.clone() }
         };
+
         match handle.submit(group, Command::Log { log, command }, self.context.limits().request).await? {
             Outcome::CursorSet { .. } => Ok(()),
             // The node's own cursors come and go with each batch that a mirror sends back.

@@ -114,7 +114,9 @@ impl Context {
             stopping: watch::Sender::new(false),
             effects,
         });
-        let (caller, owner) = (Caller::Unlimited, Owner::NODES);
+
+        let caller = Caller::Unlimited;
+        let owner = Owner::NODES;
         let connection = OnceLock::new();
         Self {
             shared,
@@ -144,6 +146,7 @@ impl Context {
             Caller::new(client.clone(), attributes, self.is_admin(client))
         });
         let owner = principal.as_ref().map_or(Owner::NODES, Owner::of);
+
         Arc::new(Self {
             shared,
             caller,

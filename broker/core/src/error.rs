@@ -542,6 +542,7 @@ impl From<&Refusal> for BrokerError {
         if matches!(refusal, Refusal::Keys { reason: KeyRefusal::PlainPassword }) {
             return not_ready!("the key for passwords");
         }
+
         if let Refusal::Mirror { reason } = refusal {
             return MirrorRefusal::clone(reason).into();
         }
@@ -633,7 +634,8 @@ mod tests {
     /// a duplicate.
     #[test]
     fn an_error_of_a_proposal_reaches_the_client_without_a_guess() {
-        let (group, leader) = (GROUP, NodeId(4));
+        let group = GROUP;
+        let leader = NodeId(4);
         let here = |after_ms| Retry::Here { after_ms };
         let cases = [
             (
@@ -655,6 +657,7 @@ mod tests {
                 (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted),
             ),
         ];
+
         for (error, expected) in cases {
             let error = BrokerError::from(error);
             assert_eq!(error.summary(), expected, "{error}");
@@ -667,7 +670,8 @@ mod tests {
     /// which passes without help.
     #[test]
     fn each_reason_why_a_read_fails_stays_itself() {
-        let (log, range) = (LOG, Offset(3)..Offset(7));
+        let log = LOG;
+        let range = Offset(3)..Offset(7);
         let path = PathBuf::from("/data/logs/1/0/0.seg");
         let damaged = ErrorCode::DamagedRange { start: Offset(3), end: Offset(7) };
         let said = "input/output error".to_owned();
@@ -686,6 +690,7 @@ mod tests {
                 (ErrorCode::Internal, Retry::Never),
             ),
         ];
+
         for (error, code, expected) in cases {
             let error = BrokerError::of_read(LOG, error);
             assert_eq!(error.summary(), expected, "{error}");

@@ -104,8 +104,11 @@ impl Forwarder<'_> {
     /// Answers a request on the node that must do so. Repeats it for 3 s while no node can take it. Checks no quota.
     pub(crate) async fn route(self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
         let effects = self.context.effects();
-        let (deadline, mut node, mut is_hinted) = (effects.after(RETRIES_MAX), self.context.node(), false);
+        let deadline = effects.after(RETRIES_MAX);
+        let mut node = self.context.node();
+        let mut is_hinted = false;
         let mut refused: Option<(NodeId, ErrorReply)> = None;
+
         loop {
             let error = match self.call_with(node, request.clone(), payload.clone()).await {
                 Err(error) if is_worth_repeating(&error) => error,
@@ -119,10 +122,12 @@ impl Forwarder<'_> {
             if matches!(error.retry, Retry::Here { .. }) {
                 refused = Some((node, error.clone()));
             }
+
             // Two nodes may name each other during an election.
             if is_hinted || error.leader().is_none() {
                 effects.sleep(PAUSE).await;
             }
+
             let connected = self.context.connected();
             let next = connected.iter().find(|other| **other > node).or(connected.first()).copied();
             is_hinted = error.leader().is_some();
@@ -143,6 +148,7 @@ impl Forwarder<'_> {
         let turn = self.context.turn(&self.shared.turns, deadline).await;
         let mut nodes = self.context.connected();
         nodes.retain(|node| turn.is_some() || *node == self.context.node());
+
         let ask = |node| {
             let asked = self.send(node, request.clone(), Bytes::new());
             async move { Some((node, effects.by(deadline, asked).await?.ok()?)) }
@@ -154,6 +160,7 @@ impl Forwarder<'_> {
         if node == self.context.node() {
             return self.send(node, request, payload).await;
         }
+
         let deadline = self.context.effects().after(RETRIES_MAX);
         let _turn = self.context.turn(&self.shared.turns, deadline).await.ok_or_else(|| not_reached(node))?;
         self.send(node, request, payload).await
@@ -175,6 +182,7 @@ impl Forwarder<'_> {
             let answered = local.answer(Arc::clone(self.context), request, payload).await;
             return answered.map_err(|error| error.reply());
         }
+
         let unanswered = match request.has_side_effects() {
             true => BrokerError::NoAnswer { node, what: request.name() }.reply(),
             false => not_reached(node),
@@ -190,6 +198,7 @@ impl Forwarder<'_> {
                 address: self.context.address.map(|address| address.ip()),
             },
         };
+
         let invalid = |reason: String| BrokerError::InvalidRequest { reason }.reply();
         let bytes = forwarded.encode().map_err(|error| invalid(error.to_string()))?;
         match self.context.open().map_err(|error| error.reply())?.ask_broker(node, bytes).await {

@@ -106,7 +106,8 @@ impl Shared {
 
     /// Starts the coordinator and its timers.
     pub(crate) fn attach(&self, context: &Context, handle: &NodeHandle) {
-        let (effects, stopping) = (context.effects().clone(), context.watch_stopping());
+        let effects = context.effects().clone();
+        let stopping = context.watch_stopping();
         let Limits { groups, request, .. } = *context.limits();
         self.coordinator
             .get_or_init(|| Coordinator::start(handle.clone(), effects, groups, request, stopping));

@@ -58,7 +58,9 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(forwarding: &Arc<forwarding::Shared>, records: &Arc<records::Shared>) -> Self {
-        let (reload_error, awaited, inventory) = Default::default();
+        let reload_error = Default::default();
+        let awaited = Default::default();
+        let inventory = Default::default();
         Self {
             forwarding: Arc::clone(forwarding),
             records: Arc::clone(records),
@@ -81,8 +83,11 @@ impl Keys<'_> {
         } else {
             self.context.check_cluster(Operation::Describe)?;
         }
-        let (handle, within) = (self.context.open()?, self.context.retry_time());
-        let (keyring, cause) = (handle.keyring(), || self.context.cause(handle));
+
+        let handle = self.context.open()?;
+        let within = self.context.retry_time();
+        let keyring = handle.keyring();
+        let cause = || self.context.cause(handle);
         Ok(match request {
             KeyRequest::Enable { master } => KeyAnswer::Done(keyring.enable(master, cause(), within).await?),
             KeyRequest::Rotate { to } => {
@@ -113,7 +118,8 @@ impl Keys<'_> {
     }
 
     async fn retire(self, handle: &NodeHandle, master: MasterKeyId) -> Result<KeyAnswer, KeysError> {
-        let (keyring, within) = (handle.keyring(), self.context.retry_time());
+        let keyring = handle.keyring();
+        let within = self.context.retry_time();
         // A client that waits for a member repeats its request, and must not make the node read the archive each time.
         keyring.check_retire(master, within).await?;
         if let Some(working) = self.complete_archive(handle).await {
@@ -129,6 +135,7 @@ impl Keys<'_> {
         if referral.is_some() {
             return referral;
         }
+
         let stored =
             self.context.effects().timeout(self.context.retry_time(), Box::pin(handle.archive_keys()));
         let reason =
@@ -141,8 +148,10 @@ impl Keys<'_> {
         if handle.has_archive() {
             return Ok(None);
         }
+
         let answers = Box::pin(self.shared.forwarding.own().ask_all(typed::archive(), REPORTS_MAX)).await;
-        let (catalogue, mut silent) = (handle.catalogue(), None);
+        let catalogue = handle.catalogue();
+        let mut silent = None;
         for (node, _) in catalogue.members().filter(|(_, member)| member.state != NodeState::Removed) {
             let Some((_, info)) = answers.iter().find(|(other, _)| *other == node) else {
                 silent = Some(node);
@@ -162,16 +171,20 @@ impl Keys<'_> {
 
     /// Reads only memory. The verdict asks every few seconds, which is how a node notices a stall.
     fn problems(self, handle: &NodeHandle) -> KeyProblems {
-        let (catalogue, keyring, now) = (handle.catalogue(), handle.keyring(), self.context.effects().now());
+        let catalogue = handle.catalogue();
+        let keyring = handle.keyring();
+        let now = self.context.effects().now();
         let first = match catalogue.master_key() {
             Some(_) => catalogue.keys_pending().first().map(|first| (catalogue.key_revision(), *first)),
             None => keyring.is_encrypted().then_some((0, PASSWORDS)),
         };
         let mut failed = self.shared.records.serve(self.context).undecryptable();
+
         for (generation, key) in keyring.unknown_keys() {
             let logs = catalogue.channel_of(generation).into_iter().flat_map(Channel::logs);
             failed.extend(logs.map(|(log, _)| (log, KeyError::UnknownKey { key })).take(LOGS_MAX));
         }
+
         failed.truncate(LOGS_MAX);
         let mut awaited = self.shared.awaited.lock();
         *awaited = first.map(|first| awaited.filter(|(known, _)| *known == first).unwrap_or((first, now)));
@@ -191,6 +204,7 @@ impl Keys<'_> {
             .and_then(|keys| keyring.replace_master_keys(keys).map_err(|error| error.to_string()))
             .err();
         let known = std::mem::replace(&mut *self.shared.reload_error.lock(), error.clone());
+
         if let Some(error) = error {
             self.context.counts().master_key_refusals.inc();
             if known.as_ref() != Some(&error) {
@@ -198,6 +212,7 @@ impl Keys<'_> {
             }
             return false;
         }
+
         let now = keyring.master_keys().ids();
         if now != before || known.is_some() {
             let text = format!("node {} has loaded the master keys {now:?}", self.context.node());

@@ -166,11 +166,10 @@ struct Features {
 impl Features {
     fn new(own: Arc<Context>, local: Weak<Self>) -> Self {
         // The report of a node lists its budgets in this order.
-        let (budgets, memory) = (own.budgets(), own.limits().memory);
-        let (table, members) = (
-            queues::table::QueueTable::new(budgets, memory.copies_bytes()),
-            queues::members::Members::new(budgets),
-        );
+        let budgets = own.budgets();
+        let memory = own.limits().memory;
+        let table = queues::table::QueueTable::new(budgets, memory.copies_bytes());
+        let members = queues::members::Members::new(budgets);
         let of_appends = records::budget::AppendBudgets::new(budgets, memory.append_bytes());
         let of_ids = transactions::budget::of_ids(budgets);
         let channels = Arc::new(channels::Shared::new(budgets));
@@ -191,6 +190,7 @@ impl Features {
             table,
             members,
         });
+
         let mirrors = Arc::new(mirrors::Shared::default());
         let keys = keys::Shared::new(&forwarding, &records);
         let settings = Arc::new(settings::Shared::new(&own, &forwarding));
@@ -207,6 +207,7 @@ impl Features {
             health: monitoring::Monitor::new(own.effects()),
             usage: monitoring::Usage::new(own.effects()),
         });
+
         Self {
             own,
             forwarding,
@@ -342,6 +343,7 @@ impl Broker {
         if self.is_observer() {
             return self.observer();
         }
+
         let context = self.for_caller(self.principal.clone(), address, certificate);
         context.set_roles(self.roles());
         Arc::new(self.serving(context))
@@ -394,7 +396,9 @@ impl Broker {
     /// The nodes and raft groups, with the permissions of this broker's client.
     #[must_use]
     pub fn cluster(&self) -> ClusterAdmin<'_> {
-        let (forwarder, access, records) = (self.forwarder(), self.access(), self.records());
+        let forwarder = self.forwarder();
+        let access = self.access();
+        let records = self.records();
         ClusterAdmin { context: &self.context, forwarder, access, records }
     }
 

@@ -93,7 +93,9 @@ impl<'a> Monitoring<'a> {
     }
 
     fn cluster(self) -> ClusterAdmin<'a> {
-        let (forwarder, access, records) = (self.forwarder(), self.access(), self.records());
+        let forwarder = self.forwarder();
+        let access = self.access();
+        let records = self.records();
         ClusterAdmin { context: self.context, forwarder, access, records }
     }
 }

@@ -35,6 +35,7 @@ pub(crate) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, Bro
     let group = channel
         .group(log.partition)
         .ok_or_else(|| unknown(format!("the channel has {partitions} partitions, counted from 0")))?;
+
     match channel.state {
         ChannelState::Creating | ChannelState::Active => Ok(group),
         ChannelState::Deleting | ChannelState::Deleted => {
@@ -153,7 +154,8 @@ mod tests {
     }
 
     fn create(catalogue: &mut Catalogue, uuid: u128) {
-        let (name, uuid) = ("orders".to_owned(), ChannelUuid(uuid));
+        let name = "orders".to_owned();
+        let uuid = ChannelUuid(uuid);
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
         catalogue.apply(MetaCommand::create(vec![new]));
     }
@@ -185,6 +187,7 @@ mod tests {
         assert!(text(&catalogue, log(0, 0)).starts_with("E2104"), "no channel ever gets generation 0");
         create(&mut catalogue, 1);
         assert!(text(&catalogue, log(1, 1)).contains("the channel has 1 partitions"));
+
         catalogue.apply(MetaCommand::DeleteChannels(vec![Generation(1)]));
         assert!(text(&catalogue, log(1, 0)).contains("is being deleted"));
         delete(&mut catalogue, Generation(1));

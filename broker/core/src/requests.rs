@@ -161,9 +161,12 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
                 };
                 return coordinator.answer(&bytes).await;
             }
+
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
             let Forwarded { principal, certificate, request, payload, attributes, is_observer } = forwarded;
-            let (node, what, is_unlimited) = (own.node(), request.name(), carries_records(&request));
+            let node = own.node();
+            let what = request.name();
+            let is_unlimited = carries_records(&request);
             let address = attributes.address.map(|ip| (ip, 0).into());
             let caller = if is_observer {
                 own.for_observer()
@@ -171,6 +174,7 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
                 own.for_caller(principal, address, certificate)
             };
             let broker = own.serving(caller);
+
             broker.set_roles(attributes.roles);
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
             let encoded = Forwarded::encode_answer(&answer)
@@ -184,7 +188,9 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
 }
 
 async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError> {
-    let (records, channels, cluster) = (broker.records(), broker.channels(), broker.cluster());
+    let records = broker.records();
+    let channels = broker.channels();
+    let cluster = broker.cluster();
     let done = |()| Answer::Done;
     match request {
         Request::Metadata { channels } => metadata(broker, channels.as_deref()).await.map(Answer::Metadata),
@@ -295,7 +301,8 @@ async fn create(
 async fn settings(broker: &Broker, channel: &str) -> Result<Vec<SettingInfo>, BrokerError> {
     broker.catch_up_catalogue().await;
     let info = |DescribedSetting { setting, value, source, has_effect }| {
-        let (name, is_set) = (setting.name().to_owned(), source == SettingSource::Own);
+        let name = setting.name().to_owned();
+        let is_set = source == SettingSource::Own;
         let info =
             SettingInfo { name, value, is_set, can_change: setting.can_change(), is_enforced: has_effect };
         (has_effect || source != SettingSource::Default).then_some(info)

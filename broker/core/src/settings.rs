@@ -186,6 +186,7 @@ impl Shared {
         let admins =
             UsedSetting { key: ADMINS.to_owned(), value: admins.join(","), source: ValueSource::File };
         let mut own = NodeSettings { revision, used: vec![admins], unusable: Vec::new() };
+
         for (section, values) in sections {
             let reason = match values {
                 Ok(values) => {
@@ -194,7 +195,9 @@ impl Shared {
                 }
                 Err(reason) => Some(reason),
             };
-            let (node, section) = (self.own.node(), section.name().to_owned());
+
+            let node = self.own.node();
+            let section = section.name().to_owned();
             own.unusable.extend(reason.map(|reason| UnusableSection { node, section, reason }));
         }
         Ok(own)
@@ -238,10 +241,13 @@ impl Settings<'_> {
 
     /// Waits a moment for nodes that have not applied the newest settings yet.
     async fn show(self) -> Result<ClusterConfig, BrokerError> {
-        let (handle, effects) = (self.context.open()?, self.context.effects());
+        let handle = self.context.open()?;
+        let effects = self.context.effects();
         let current = self.context.catch_up_catalogue().await;
-        let (catalogue, deadline) = (handle.catalogue(), effects.after(ANSWER_MAX));
+        let catalogue = handle.catalogue();
+        let deadline = effects.after(ANSWER_MAX);
         let is_behind = |own: &NodeSettings| own.revision < catalogue.cluster_settings().revision();
+
         loop {
             let forwarder = self.shared.forwarding.own();
             let mut answers = forwarder.ask_all(typed::node_settings(), ANSWER_MAX).await;
@@ -265,6 +271,7 @@ fn summary(catalogue: &Catalogue, answers: Vec<(NodeId, NodeSettings)>) -> Clust
             nodes_by_value.entry(setting).or_default().push(node);
         }
     }
+
     let settings =
         nodes_by_value.into_iter().map(|(setting, nodes)| SettingOfNodes { setting, nodes }).collect();
     let revert = reverted(catalogue.cluster_settings());

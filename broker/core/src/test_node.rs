@@ -92,7 +92,8 @@ impl TestNode {
     /// Waits until the node is registered and leads both of its groups.
     async fn ready(&self) {
         let handle = self.handle();
-        let (mut statuses, mut catalogue) = (handle.watch_statuses(), handle.watch_catalogue());
+        let mut statuses = handle.watch_statuses();
+        let mut catalogue = handle.watch_catalogue();
         let ready = async {
             statuses.wait_for(|now| now.iter().all(|status| status.serves)).await.unwrap();
             let started = handle.identity().boot_epoch;
@@ -201,6 +202,7 @@ fn config(dir: &Path, voters: Vec<NodeId>) -> NodeConfig {
     let mut tuning = NodeTuning::default();
     tuning.raft_log.prefill_bytes = 0;
     tuning.reserve_bytes = 1 << 20;
+
     // Elections of a single node take a fifth of the usual time.
     tuning.tick = Duration::from_millis(5);
     NodeConfig {
@@ -284,7 +286,8 @@ fn builder_with(values: &[&str]) -> BatchBuilder {
 /// Begins a new run of the producer of `id`, and opens a transaction with one record in partition 0 of `channel`.
 pub async fn begin_transaction(broker: &Arc<Broker>, id: &str, channel: &str, value: &str) -> ProducerEpoch {
     let producer = once_ready(async || broker.transactions().init(id, 600_000, None).await).await.unwrap();
-    let (channel, records) = (crate::ChannelRef::Name(channel), transactional_batch_of(producer, value));
+    let channel = crate::ChannelRef::Name(channel);
+    let records = transactional_batch_of(producer, value);
     let batch = crate::PartitionBatch::new(channel, 0, records);
     let pipeline = broker.records().pipeline();
     let produced = pipeline

@@ -112,7 +112,8 @@ impl ResponseBudget for Counted {
             self.refusals = self.refusals.saturating_sub(1);
             std::future::pending::<()>().await;
         }
-        (self.bytes, self.most) = (self.bytes.max(bytes), self.most.max(bytes));
+        self.bytes = self.bytes.max(bytes);
+        self.most = self.most.max(bytes);
     }
 
     fn shrink(&mut self, bytes: usize) {
@@ -121,7 +122,8 @@ impl ResponseBudget for Counted {
 
     fn reserve_spare(&mut self, bytes: usize) -> usize {
         if !self.full && !self.is_scarce {
-            (self.bytes, self.most) = (self.bytes.max(bytes), self.most.max(bytes));
+            self.bytes = self.bytes.max(bytes);
+            self.most = self.most.max(bytes);
         }
         self.bytes
     }
@@ -145,7 +147,8 @@ async fn waiting(
     broker: &Arc<Broker>,
     request: FetchRequest,
 ) -> tokio::task::JoinHandle<Result<Fetched, BrokerError>> {
-    let (broker, request) = (Arc::clone(broker), FetchRequest { max_wait_ms: 30_000, ..request });
+    let broker = Arc::clone(broker);
+    let request = FetchRequest { max_wait_ms: 30_000, ..request };
     let fetching = tokio::spawn(async move { fetched(&broker, request).await });
     tokio::task::yield_now().await;
     fetching
@@ -175,6 +178,7 @@ async fn batches_are_proposed_in_the_order_of_calls_however_late_they_are_awaite
         let offset = u64::try_from(answers.len()).unwrap();
         assert_eq!(answer.await.unwrap().base_offset, Offset(offset));
     }
+
     let found = fetched(&broker, fetch(log, 0)).await.unwrap().batches;
     assert_eq!(found.iter().map(sent).collect::<Vec<_>>(), batches.each_ref().map(sent));
 }
@@ -197,10 +201,12 @@ async fn what_does_not_exist_is_an_error_that_says_what_there_is() {
     let beyond = LogId { partition: Partition(2), ..log };
     let text = broker.records().produce(beyond, batch_of(&["x"])).await.unwrap_err().to_string();
     assert!(text.contains("the channel has 2 partitions"), "{text}");
+
     let unknown = LogId { generation: Generation(99), ..log };
     assert!(matches!(fetched(&broker, fetch(unknown, 0)).await, Err(BrokerError::NotReady { .. })));
     let error = broker.channels().delete_channel("nothing", None).await.unwrap_err();
     assert_eq!(error, BrokerError::UnknownChannel { name: "nothing".to_owned() });
+
     let error = broker.channels().create_channel(new("orders")).await.unwrap_err();
     assert_eq!(error, BrokerError::ChannelExists { name: "orders".to_owned() });
     let error = broker.cluster().transfer_leader(GroupId(99), NodeId(0)).await.unwrap_err();
@@ -222,6 +228,7 @@ async fn offsets_outside_of_the_log_are_refused_with_its_bounds() {
     for value in ["a", "b", "c"] {
         broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
+
     assert_eq!(broker.channels().trim(log, Offset(1)).await, Ok(Offset(1)));
     let out = |asked| BrokerError::OffsetOutOfRange { log, asked, start: Offset(1), end: Offset(3) };
     assert_eq!(fetched(&broker, fetch(log, 0)).await, Err(out(Offset(0))));
@@ -243,6 +250,7 @@ async fn a_record_is_found_by_its_time_although_the_header_has_an_earlier_one() 
             let pushed = builder.push(TimestampMs(time), None, Some(b"value"), &[]);
             assert_eq!(pushed, Ok(Pushed::Taken));
         }
+
         let sent = builder.build(None).unwrap().with_max_timestamp(TimestampMs(1_000));
         let base = broker.records().produce(log, sent.into_bytes()).await.unwrap().base_offset;
         let found = broker.records().offset_at(log, OffsetSpec::Time(TimestampMs(2_000)), false).await;
@@ -260,6 +268,7 @@ async fn a_batch_above_the_limit_and_bytes_that_are_no_batch_are_not_appended() 
     let error = broker.records().produce(log, large.clone()).await.unwrap_err();
     let bytes = u64::try_from(large.len()).unwrap();
     assert_eq!(error, BrokerError::BatchTooLarge { bytes, max: 200 });
+
     let error = broker.records().produce(log, Bytes::from_static(b"no batch")).await.unwrap_err();
     assert!(matches!(error, BrokerError::InvalidBatch { .. }), "{error}");
     let mut damaged = batch_of(&["x"]).to_vec();
@@ -306,12 +315,14 @@ async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
     for value in ["a", "b", "c"] {
         broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
+
     let one = batch_of(&["a"]).len();
     let tiny = FetchRequest { max_bytes: 1, ..fetch(log, 0) };
     // The fetch reserves memory for what it may read, and keeps what it has read.
     let mut budget = Counted::default();
     assert_eq!(broker.records().fetch(&tiny, &mut budget).await.unwrap().batches.len(), 1);
     assert_eq!((budget.most, budget.bytes), (LIMITS.batch_bytes, one));
+
     let two = FetchRequest { max_bytes: u32::try_from(2 * one).unwrap(), ..fetch(log, 0) };
     let found = fetched(&broker, two).await.unwrap();
     assert_eq!((found.batches.len(), found.next_offset), (2, Offset(2)));
@@ -340,10 +351,12 @@ async fn a_fetch_without_free_budget_is_told_to_retry() {
     let node = TestNode::start().await;
     let log = channel(&node.broker(LIMITS), "orders").await;
     node.broker(LIMITS).records().produce(log, batch_of(&["x"])).await.unwrap();
+
     let hasty = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
     let mut full = Counted { full: true, ..Counted::default() };
     let error = hasty.records().fetch(&fetch(log, 0), &mut full).await.unwrap_err();
     assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
+
     let broker = node.broker(LIMITS);
     let stopping = async { broker.begin_stop() };
     let request = fetch(log, 0);
@@ -397,12 +410,15 @@ async fn a_damaged_range_costs_its_offsets_and_no_others() {
         }
         log
     };
+
     node.restart_after(|data_dir| damage(data_dir, "the second")).await;
     let broker = node.broker(LIMITS);
     assert_eq!(fetched(&broker, fetch(log, 0)).await.unwrap().next_offset, Offset(1));
+
     let error = fetched(&broker, fetch(log, 1)).await.unwrap_err();
     assert_eq!(error, BrokerError::DamagedRange { log, start: Offset(1), end: Offset(2) });
     assert_eq!(fetched(&broker, fetch(log, 2)).await.unwrap().batches.len(), 1);
+
     let piece = broker.records().verify(log, Offset(0)).await.unwrap();
     assert_eq!(
         piece.bad.iter().map(|bad| (bad.start, bad.end)).collect::<Vec<_>>(),
@@ -426,7 +442,8 @@ async fn a_fetch_that_waits_on_a_log_that_ends_is_told_at_once() {
 #[tokio::test]
 async fn a_fetch_that_wakes_after_the_removal_of_its_log_is_told_of_the_deletion() {
     let (node, broker) = TestNode::start_with_broker().await;
-    let (log, other) = (channel(&broker, "orders").await, channel(&broker, "other").await);
+    let log = channel(&broker, "orders").await;
+    let other = channel(&broker, "other").await;
     let reader = node.handle().reader(log).unwrap();
     let mut fetching = Box::pin(fetched(&broker, FetchRequest { max_wait_ms: 30_000, ..fetch(log, 0) }));
     assert!(futures_util::FutureExt::now_or_never(fetching.as_mut()).is_none());
@@ -438,6 +455,7 @@ async fn a_fetch_that_wakes_after_the_removal_of_its_log_is_told_of_the_deletion
         broker.records().produce(other, batch_of(&["x"])).await.unwrap();
         node.handle().request_checkpoints();
     }
+
     let error = fetching.await.unwrap_err();
     assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
 }
@@ -474,6 +492,7 @@ async fn before_consensus_has_started_everything_is_not_ready() {
         Err(BrokerError::NotReady { .. })
     ));
     assert!(matches!(broker.channels().init_producer().await, Err(BrokerError::NotReady { .. })));
+
     let readiness = broker.cluster().readiness().await;
     assert_eq!((readiness.ready, readiness.stage), (false, Stage::Recovering));
     assert!(broker.cluster().view().is_none());
@@ -524,6 +543,7 @@ async fn cursors_are_read_by_name_or_all() {
     for (name, offset) in [("reader", 1), ("writer", 2)] {
         broker.channels().set_cursor(log, name.to_owned(), Some(Offset(offset))).await.unwrap();
     }
+
     let one = broker.channels().cursors(log, Some("reader")).await.unwrap();
     assert_eq!(one, [CursorInfo { name: "reader".to_owned(), offset: Offset(1) }]);
     assert_eq!(broker.channels().cursors(log, None).await.unwrap().len(), 2);
@@ -544,6 +564,7 @@ async fn an_idle_node_takes_a_request_for_many_partitions() {
         .await
         .unwrap()
         .generation;
+
     let batch = |partition| PartitionBatch {
         channel: ChannelRef::Name("wide"),
         partition,
@@ -551,6 +572,7 @@ async fn an_idle_node_takes_a_request_for_many_partitions() {
         condition: None,
         refusal: None,
     };
+
     let batches = (0..PARTITIONS.cast_signed()).map(batch).collect();
     let produced = broker.records().pipeline().produce(None, batches, Duration::MAX).await.await;
     assert_eq!(produced.iter().find(|produced| !matches!(produced.result, Some(Ok(_)))), None);

@@ -49,7 +49,8 @@ pub(crate) struct Found {
 
 /// Compares each matching read-only channel with its topic. Fails if anything stays unknown.
 pub(crate) async fn find(mirrors: &Mirrors, client: &Client, spec: &MirrorSpec) -> Result<Found, ErrorReply> {
-    let (source, catalogue) = (client.metadata(None).await?, mirrors.current_catalogue().await?);
+    let source = client.metadata(None).await?;
+    let catalogue = mirrors.current_catalogue().await?;
     let mut candidates = Vec::new();
     for channel in catalogue.channels().filter(|channel| channel.is_live() && spec.has_topic(&channel.name)) {
         let is_released =
@@ -62,6 +63,7 @@ pub(crate) async fn find(mirrors: &Mirrors, client: &Client, spec: &MirrorSpec) 
         }
         candidates.push((channel, topic));
     }
+
     let logs: Vec<LogId> =
         candidates.iter().flat_map(|(channel, _)| channel.logs()).map(|(log, _)| log).collect();
     let mut differences = BTreeMap::new();
@@ -69,22 +71,27 @@ pub(crate) async fn find(mirrors: &Mirrors, client: &Client, spec: &MirrorSpec) 
         let request = typed::compare_with_source(client.name(), &source.cluster_id, logs.to_vec());
         differences.extend(ask_leaders(mirrors, request).await?);
     }
+
     let mut found = Found::default();
     for (channel, topic) in candidates {
-        let (generation, mut first) = (channel.generation, None);
+        let generation = channel.generation;
+        let mut first = None;
         for (log, _) in channel.logs() {
             let unknown = || MirrorError::NotReported { place: place(&channel.name, log.partition) };
             first = first.or(differences.remove(&log).ok_or_else(unknown)?);
         }
+
         if let Some(reason) = first {
             found.refused.push(MirrorError::NotAdopted { channel: channel.name.clone(), reason }.into());
             continue;
         }
-        let (revision, epoch_base) =
-            (catalogue.mode_revision(generation), next_epoch_base(mirrors, channel, Some(topic)));
+
+        let revision = catalogue.mode_revision(generation);
+        let epoch_base = next_epoch_base(mirrors, channel, Some(topic));
         found.channels.push(AdoptedChannel { generation, revision, topic: topic.topic_id, epoch_base });
         found.names.insert(channel.name.clone());
     }
+
     found.refused.truncate(MIRROR_PROBLEMS_MAX);
     Ok(found)
 }
@@ -93,7 +100,8 @@ async fn ask_leaders(
     mirrors: &Mirrors,
     request: TypedRequest<Vec<(LogId, Option<String>)>>,
 ) -> Result<Vec<(LogId, Option<String>)>, ErrorReply> {
-    let (mut calls, mut all) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut all = Vec::new();
     for node in mirrors.broker.connected() {
         calls.push(mirrors.broker.ask_node(node, request.clone()));
     }
@@ -109,7 +117,10 @@ pub(crate) async fn compare(mirrors: &Mirrors, name: &str, cluster_id: &str, log
     let group_of = |log: &LogId| current_group(&mirrors.handle, &catalogue, *log).ok();
     let groups = logs.iter().filter_map(group_of).collect();
     let led = copies::confirm(mirrors, &groups).await;
-    let (mut own, mut topics, mut differences) = (Vec::new(), Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut topics = Vec::new();
+    let mut differences = Vec::new();
+
     for log in
         logs.iter().take(LOGS_PER_STEP).filter(|log| group_of(log).is_some_and(|group| led.contains(&group)))
     {
@@ -117,16 +128,20 @@ pub(crate) async fn compare(mirrors: &Mirrors, name: &str, cluster_id: &str, log
         own.push((channel, *log));
         topics.push(channel.name.clone());
     }
+
     topics.dedup();
     let client = mirrors.client(name, Some(cluster_id));
     let source = client.metadata(Some(&topics)).await?;
     let keys: Vec<TopicPartition> = own.iter().map(|(channel, log)| key_of(channel, *log)).collect();
-    let (starts, mut batches) = (client.offsets(&source, &keys, Bound::Start).await, Vec::new());
+    let starts = client.offsets(&source, &keys, Bound::Start).await;
+    let mut batches = Vec::new();
+
     for logs in own.chunks(AT_ONCE) {
         let mut read = Vec::new();
         for (channel, log) in logs {
             read.push(Box::pin(ending(mirrors, &source, &starts, channel, *log)));
         }
+
         for (ending, (_, log)) in join_all(read).await.into_iter().zip(logs) {
             match ending? {
                 Ending::Unfit(reason) => differences.push((*log, Some(reason))),
@@ -134,10 +149,12 @@ pub(crate) async fn compare(mirrors: &Mirrors, name: &str, cluster_id: &str, log
                 Ending::Batch(last) => batches.push(*last),
             }
         }
+
         if batches.iter().map(|last| last.bytes).fold(0, i32::saturating_add) >= FETCH_BYTES {
             differences.extend(compare_batches(&client, &source, std::mem::take(&mut batches)).await?);
         }
     }
+
     differences.extend(compare_batches(&client, &source, batches).await?);
     Ok(MirrorAnswer::Compared(differences))
 }
@@ -181,6 +198,7 @@ async fn compare_batches(
                 fetched => drop(found.insert(key, first_batch(fetched?.records.joined()))),
             }
         }
+
         // A leader that has any of the batches returns at least one.
         let may_have_more = found.values().any(Option::is_some);
         for last in std::mem::take(&mut left) {
@@ -189,9 +207,11 @@ async fn compare_batches(
                 left.push(Last { bytes: last.bytes.saturating_mul(4), ..last });
                 continue;
             }
+
             let is_same =
                 last.batch.zip(theirs.flatten()).is_some_and(|(ours, theirs)| is_same(&ours, &theirs));
-            let (partition, end) = (last.log.partition, last.offset.plus(1));
+            let partition = last.log.partition;
+            let end = last.offset.plus(1);
             let reason = format!(
                 "partition {partition} ends at offset {end} with a batch that the source does not have there"
             );
@@ -208,22 +228,27 @@ async fn ending(
     channel: &Channel,
     log: LogId,
 ) -> Result<Ending, ErrorReply> {
-    let (readers, partition) = (mirrors.handle.readers(), log.partition);
+    let readers = mirrors.handle.readers();
+    let partition = log.partition;
     let unknown = || MirrorError::NotReported { place: place(&channel.name, partition) };
     let (reader, marks) = readers.reader(log).zip(readers.mirror_marks(log)).ok_or_else(unknown)?;
     let has_only_copies = marks.is_copy && marks.cutover.is_none();
+
     if marks.mode != LogMode::ReadOnly
         || !has_only_copies && reader.transactions(|known| !known.open().is_empty())
     {
         return Err(MirrorError::StillWritten { channel: channel.name.clone() }.into());
     }
-    let (key, end) = (key_of(channel, log), reader.end());
+
+    let key = key_of(channel, log);
+    let end = reader.end();
     if source.partition(&key.0, key.1).is_none() {
         return Ok(Ending::Unfit(format!("the source has no partition {partition}")));
     }
     if marks.halt.is_some() && has_only_copies {
         return Ok(Ending::Unfit(format!("partition {partition} is a halted copy")));
     }
+
     let start = readers.log_start(log).ok_or_else(unknown)?;
     let theirs = starts.get(&key).ok_or_else(unknown)?.clone()?;
     if theirs < start.get() {
@@ -234,6 +259,7 @@ async fn ending(
     if start == end {
         return Ok(Ending::Empty);
     }
+
     let last = Offset(end.get().saturating_sub(1));
     let request = FetchRequest {
         log,
@@ -244,6 +270,7 @@ async fn ending(
         any_replica: false,
         isolation: Isolation::Uncommitted,
     };
+
     let ours = Box::pin(mirrors.broker.records().fetch(&request, &mut NoBudget)).await?;
     let batch =
         ours.batches.into_iter().next().and_then(first_batch).filter(|ours| ours.last_offset() == Some(last));
@@ -263,13 +290,15 @@ fn first_batch(mut bytes: Bytes) -> Option<AnyBatch> {
 
 /// A copy has Kafka's markers in another form, and a restored log has epoch 0.
 fn is_same(ours: &AnyBatch, theirs: &AnyBatch) -> bool {
-    let (own, other) = (ours.header(), theirs.header());
+    let own = ours.header();
+    let other = theirs.header();
     let has_same_content = match ours.is_control() && theirs.is_control() {
         true => {
             own.producer_id == other.producer_id && transaction_end(ours).ok() == transaction_end(theirs).ok()
         }
         false => ours.bytes().get(PREFIX_BYTES..) == theirs.bytes().get(PREFIX_BYTES..),
     };
+
     has_same_content
         && own.base_offset == other.base_offset
         && [0, other.leader_epoch].contains(&own.leader_epoch)

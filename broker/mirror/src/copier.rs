@@ -82,7 +82,8 @@ struct Running {
 /// Starts and ends tasks as the catalogue and the leaders change, until the node ends.
 pub(crate) async fn run(mirrors: Arc<Mirrors>) {
     let mut changes = mirrors.handle.watch_catalogue();
-    let (mut running, mut known) = (BTreeMap::new(), None);
+    let mut running = BTreeMap::new();
+    let mut known = None;
     while changes.has_changed().is_ok() {
         let (has_changed, catalogue) = {
             let current = changes.borrow_and_update();
@@ -92,6 +93,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
         if has_changed || known.as_ref() != Some(&led) {
             running = adjust(&mirrors, &catalogue, &led, running);
         }
+
         known = Some(led);
         if catalogue.mirrors().next().is_some() {
             mirrors.effects().sleep(LOOK_INTERVAL).await;
@@ -102,7 +104,8 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
 }
 
 fn led_groups(mirrors: &Mirrors) -> BTreeSet<GroupId> {
-    let (here, statuses) = (mirrors.broker.node(), mirrors.handle.group_status());
+    let here = mirrors.broker.node();
+    let statuses = mirrors.handle.group_status();
     let led = statuses.iter().filter(|status| status.serves && status.leader == Some(here));
     led.map(|status| status.group).collect()
 }
@@ -114,12 +117,14 @@ fn adjust(
     led: &BTreeSet<GroupId>,
     mut before: BTreeMap<u64, Running>,
 ) -> BTreeMap<u64, Running> {
-    let (mut running, mut trackers) = (BTreeMap::new(), BTreeMap::new());
+    let mut running = BTreeMap::new();
+    let mut trackers = BTreeMap::new();
     for (name, mirror) in catalogue.mirrors().filter(|(_, mirror)| mirror.state == MirrorState::Following) {
         let duties = duties(catalogue, name, mirror, led);
         if duties.logs.is_empty() {
             continue;
         }
+
         let executor = &mirrors.effects().executor;
         let kept =
             before.remove(&mirror.id).filter(|kept| kept.upstream.shared.cluster_id == mirror.cluster_id);
@@ -130,6 +135,7 @@ fn adjust(
         });
         let duties = tasks.upstream.assign(duties);
         let mut earlier = std::mem::take(&mut tasks.followers);
+
         for &(_, log) in &duties.logs {
             let follower = earlier.remove(&log).or_else(|| {
                 let tracker = Arc::new(Tracker::default());
@@ -143,12 +149,14 @@ fn adjust(
         }
         running.insert(mirror.id, tasks);
     }
+
     *locked(&mirrors.copier.trackers) = trackers;
     running
 }
 
 fn duties(catalogue: &Catalogue, name: &str, mirror: &Mirror, led: &BTreeSet<GroupId>) -> Duties {
-    let (mut duties, mut all) = (Duties { note_interval: NOTE_INTERVAL.1, ..Duties::default() }, 0);
+    let mut duties = Duties { note_interval: NOTE_INTERVAL.1, ..Duties::default() };
+    let mut all = 0;
     for (channel, _) in catalogue.mirrored(name).filter(|(channel, _)| channel.is_live()) {
         all += u64::from(channel.partitions());
         let known = duties.logs.len();
@@ -158,6 +166,7 @@ fn duties(catalogue: &Catalogue, name: &str, mirror: &Mirror, led: &BTreeSet<Gro
         if duties.logs.len() == known {
             continue;
         }
+
         duties.topics.push(channel.name.clone());
         let settings = catalogue.settings(channel);
         if settings.compacts() {
@@ -166,6 +175,7 @@ fn duties(catalogue: &Catalogue, name: &str, mirror: &Mirror, led: &BTreeSet<Gro
             duties.note_interval = part.clamp(NOTE_INTERVAL.0, duties.note_interval);
         }
     }
+
     duties.logs.sort_unstable();
     let own = tidelog_wire::lengths::wide(duties.logs.len());
     duties.rate = mirror.spec.rate.map(|rate| (rate.saturating_mul(own) / all.max(1)).max(1));

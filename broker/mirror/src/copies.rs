@@ -56,6 +56,7 @@ pub(crate) async fn of_cluster(mirrors: &Mirrors, name: Option<&str>, confirmed:
                 *known = copy;
             }
         }
+
         all.problems.extend(copies.problems);
         all.syncs.extend(copies.syncs);
         all.watches.extend(copies.watches);
@@ -102,7 +103,8 @@ pub(crate) fn logs_on<'a>(
 }
 
 pub(crate) fn of_node(mirrors: &Mirrors, wanted: Option<&str>, groups: &BTreeSet<GroupId>) -> NodeCopies {
-    let (catalogue, mut copies) = (mirrors.catalogue(), NodeCopies::default());
+    let catalogue = mirrors.catalogue();
+    let mut copies = NodeCopies::default();
     for (name, mirror) in catalogue.mirrors().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name))
     {
         let mut listed: BTreeMap<CopyState, usize> = BTreeMap::new();
@@ -139,7 +141,9 @@ fn of_log(
     let marks = readers
         .mirror_marks(log)
         .filter(|marks| marks.mode == LogMode::Mirrored && marks.revision >= link.since)?;
-    let (start, reader) = (readers.log_start(log)?, readers.reader(log)?);
+    let start = readers.log_start(log)?;
+    let reader = readers.reader(log)?;
+
     // A stored time may come from a wrong clock.
     let complete_at = progress.complete_at.or(marks.complete_at);
     let (state, problem) = if let Some(Halt { code, message }) = &marks.halt {
@@ -163,16 +167,20 @@ fn of_log(
     } else {
         (CopyState::Following, None)
     };
+
     let stored = Some(marks.source_end).filter(|end| *end > Offset::ZERO || complete_at.is_some());
     let open_transactions =
         u32::try_from(reader.transactions(|known| known.open().len())).unwrap_or(u32::MAX);
-    let (stable, end, source_end) = (reader.stable_end(), reader.end(), progress.source_end.max(stored));
+    let stable = reader.stable_end();
+    let end = reader.end();
+    let source_end = progress.source_end.max(stored);
     Some((CopyInfo { log, state, start, end, stable, open_transactions, source_end, complete_at }, problem))
 }
 
 /// The halted logs of a mirror that this node leads, each with its group and the code of its halt.
 fn halted(mirrors: &Mirrors, name: &str) -> Vec<(LogId, GroupId, u16)> {
-    let (catalogue, groups) = (mirrors.catalogue(), led_groups(mirrors));
+    let catalogue = mirrors.catalogue();
+    let groups = led_groups(mirrors);
     let mut found = Vec::new();
     for (channel, link) in catalogue.mirrored(name) {
         for (log, group) in logs_on(mirrors, channel, &groups) {
@@ -212,6 +220,7 @@ pub(crate) async fn retry(mirrors: &Mirrors, name: &str) -> Result<MirrorAnswer,
             by_group.entry(group).or_default().push((log, CopyNote::Resume));
         }
     }
+
     for (group, notes) in by_group {
         for notes in notes.chunks(LOGS_PER_ENTRY_MAX) {
             let command = Command::Mirrors(LogsCommand::Note { notes: notes.to_vec() });
@@ -228,7 +237,8 @@ pub(crate) async fn retry(mirrors: &Mirrors, name: &str) -> Result<MirrorAnswer,
 /// Tells a restored log what it had known about its source.
 pub(crate) async fn restore(mirrors: &Mirrors, copy: RestoredCopy) -> Result<MirrorAnswer, BrokerError> {
     let RestoredCopy { log, source_end, complete_at, is_unproven, halt } = copy;
-    let (handle, within) = (&mirrors.handle, mirrors.broker.limits().request);
+    let handle = &mirrors.handle;
+    let within = mirrors.broker.limits().request;
     let group = current_group(handle, &mirrors.catalogue(), log)?;
     if handle.leader(group) != Some(mirrors.broker.node()) {
         return Err(ProposeError::not_leader(group, handle.leader(group)).into());
@@ -236,6 +246,7 @@ pub(crate) async fn restore(mirrors: &Mirrors, copy: RestoredCopy) -> Result<Mir
     if handle.readers().mode(log) != Some(LogMode::Mirrored) {
         return Err(BrokerError::NotReady { what: format!("the mirror of log {log}") });
     }
+
     let mut notes = vec![(log, CopyNote::Progress { source_end, complete_at })];
     notes.extend(is_unproven.then_some((log, CopyNote::Unproven)));
     notes.extend(halt.map(|(code, message)| (log, CopyNote::Halt(Halt::new(code, &message)))));

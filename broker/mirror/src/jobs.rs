@@ -105,7 +105,8 @@ pub(crate) async fn answer(
     name: String,
     job: MirrorJob,
 ) -> Result<JobProgress, ErrorReply> {
-    let (effects, key) = (mirrors.effects(), (name, job));
+    let effects = mirrors.effects();
+    let key = (name, job);
     if mirrors.jobs.ask(&key, effects.now()).is_none() {
         mirrors.current_catalogue().await?;
         if let Some(log) = log_of(&key.1.work) {
@@ -115,6 +116,7 @@ pub(crate) async fn answer(
         }
         start(mirrors, caller, &key).map_err(JobError::reply)?;
     }
+
     let running = Ok(JobProgress::Running(mirrors.broker.node()));
     let Some(mut finished) = mirrors.jobs.ask(&key, effects.now()) else {
         effects.sleep(WAIT / 10).await;
@@ -139,7 +141,8 @@ const fn log_of(work: &MirrorWork) -> Option<LogId> {
 
 /// Does nothing if the job has to wait for others.
 fn start(mirrors: &Arc<Mirrors>, caller: Arc<Context>, key: &Key) -> Result<()> {
-    let ((name, job), catalogue) = (key, mirrors.catalogue());
+    let (name, job) = key;
+    let catalogue = mirrors.catalogue();
     let mirror = catalogue.mirror(name).ok_or_else(|| JobError::Gone { what: format!("mirror `{name}`") })?;
     let to = match &job.work {
         MirrorWork::PrepareTail(destination) | MirrorWork::CopyTail(_, destination) => &destination.to,
@@ -148,12 +151,15 @@ fn start(mirrors: &Arc<Mirrors>, caller: Arc<Context>, key: &Key) -> Result<()> 
         | MirrorWork::VerifyRest
         | MirrorWork::CheckFailback => name,
     };
+
     let mut table = mirrors.jobs.table();
     let running = table.iter().filter(|(_, entry)| entry.finished.borrow().is_none());
-    let (logs, log) = (Vec::from_iter(running.map(|((_, other), _)| log_of(&other.work))), log_of(&job.work));
+    let logs = Vec::from_iter(running.map(|((_, other), _)| log_of(&other.work)));
+    let log = log_of(&job.work);
     if table.contains_key(key) || logs.len() >= RUNNING_MAX || log.is_some() && logs.contains(&log) {
         return Ok(());
     }
+
     let shared = table.iter().find(|((of, other), entry)| {
         of == name && other.run == job.run && entry.run.destination.client.name() == to
     });
@@ -169,9 +175,11 @@ fn start(mirrors: &Arc<Mirrors>, caller: Arc<Context>, key: &Key) -> Result<()> 
             commits: OnceCell::new(),
         })
     });
+
     let (result, finished) = watch::channel(None);
     table.insert(key.clone(), Entry { run: Arc::clone(&run), asked_at: mirrors.effects().now(), finished });
     drop(table);
+
     let listed = Listed(Arc::clone(mirrors), key.clone());
     mirrors.spawn(Box::pin(async move {
         let whole = listed;
@@ -184,6 +192,7 @@ fn start(mirrors: &Arc<Mirrors>, caller: Arc<Context>, key: &Key) -> Result<()> 
             result.send_replace(Some(done.map_err(JobError::reply)));
             std::future::pending::<()>().await;
         };
+
         tokio::select! {
             biased;
             () = abandoned(mirrors, key) => {}
@@ -224,6 +233,7 @@ impl Job<'_> {
             groups: 0,
             messages: Vec::new(),
         };
+
         let done = match work {
             MirrorWork::Channels => {
                 // One error about the source is enough, instead of one for each partition.
@@ -241,6 +251,7 @@ impl Job<'_> {
             MirrorWork::VerifyLog(log) => verify::log(self, *log, &mut result).boxed().await,
             MirrorWork::CopyTail(log, to) => tail::copy(self, *log, &to.prefix, &mut result).boxed().await,
         };
+
         match done {
             Ok(()) => {}
             Err(error) if error.needs_another_node() => return Err(error),

@@ -66,17 +66,20 @@ pub(crate) async fn create(
 ) -> Answered {
     let mut plan = checked_plan(mirrors, name, &spec, adopt).await?;
     let copies_rules = spec.acls;
-    let (created, mut found) = (!plan.is_blocked(), adoption::Found::default());
+    let created = !plan.is_blocked();
+    let mut found = adoption::Found::default();
     if created && adopt {
         let client = mirrors.client(name, Some(&plan.cluster_id));
         found = adoption::find(mirrors, &client, &spec).await?;
         crate::plan::note_adoption(&mut plan, &mirrors.catalogue(), name, Some(&found.names));
         Box::pin(crate::sync::yield_commits(mirrors, &client, &spec, &found.names)).await.map_err(refused)?;
     }
+
     // Only the way back adopts channels. Any other mirror leaves the operator's rules alone.
     let adopts_rules = copies_rules && !found.channels.is_empty();
     if created {
-        let (spec, cluster_id) = (Box::new(spec), plan.cluster_id.clone());
+        let spec = Box::new(spec);
+        let cluster_id = plan.cluster_id.clone();
         change(
             mirrors,
             caller,
@@ -86,10 +89,13 @@ pub(crate) async fn create(
         )
         .await?;
     }
+
     if adopts_rules {
         Box::pin(crate::sync::rules::adopt(mirrors, caller, name)).await?;
     }
-    let (adopted, not_adopted) = (found.names.into_iter().collect(), found.refused);
+
+    let adopted = found.names.into_iter().collect();
+    let not_adopted = found.refused;
     Ok(MirrorAnswer::Created(Box::new(MirrorCreation { created, plan, adopted, not_adopted })))
 }
 
@@ -104,7 +110,8 @@ pub(crate) async fn restore(
     memory: MirrorChange,
 ) -> Answered {
     check_name(name)?;
-    let (catalogue, mut adopted) = (mirrors.current_catalogue().await?, Vec::new());
+    let catalogue = mirrors.current_catalogue().await?;
+    let mut adopted = Vec::new();
     for &(generation, topic) in channels {
         if catalogue.mode_of(generation) == LogMode::Writable {
             let channel = catalogue.name_of(generation).unwrap_or_default().to_owned();
@@ -117,6 +124,7 @@ pub(crate) async fn restore(
             epoch_base: 0,
         });
     }
+
     let create = MirrorChange::Create { spec: Box::new(spec), cluster_id, paused: true, adopted };
     let id = named(&*change(mirrors, caller, name, 0, create).await?, name)?.id;
     Ok(following(&*change(mirrors, caller, name, id, memory).await?, name))
@@ -167,6 +175,7 @@ pub(crate) async fn recopy(
         MirrorState::Paused => return Err(MirrorError::Paused { name: name.to_owned() }.into()),
         MirrorState::Promoted => return Err(refused(MirrorRefusal::Promoted { name: name.to_owned() })),
     }
+
     let mut channels = if topics.is_empty() {
         broken(mirrors, &catalogue, name).await?
     } else {
@@ -175,12 +184,14 @@ pub(crate) async fn recopy(
             .filter(|one| !catalogue.is_writable(one.generation) && mirror.follows(&one.name));
         replaceable.filter(|channel| is_selected(topics, &channel.name)).collect()
     };
+
     channels.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     let names = |channels: &[&Channel]| Vec::from_iter(channels.iter().map(|channel| channel.name.clone()));
     check_patterns(name, topics, &Vec::from_iter(channels.iter().map(|channel| channel.name.as_str())))?;
     if channels.is_empty() {
         return Ok(MirrorAnswer::Recopied { channels: Vec::new(), kept: Vec::new() });
     }
+
     let source = mirrors.client(name, None).metadata(Some(&names(&channels))).await?;
     check_other_cluster(mirrors, name, &source.cluster_id)?;
     let is_shown = |channel: &&Channel| {
@@ -188,6 +199,7 @@ pub(crate) async fn recopy(
     };
     let (shown, missing): (Vec<_>, Vec<_>) = channels.into_iter().partition(is_shown);
     let mut kept = names(&missing).into_iter().map(|channel| MirrorError::NotAtSource { channel });
+
     // Another cluster that lacks a topic may be a wrong address, and must replace nothing.
     if (shown.is_empty() || source.cluster_id != mirror.cluster_id)
         && let Some(error) = kept.next()
@@ -197,6 +209,7 @@ pub(crate) async fn recopy(
     if !accept_loss {
         check_saved(mirrors, name, &shown, &source.cluster_id).await?;
     }
+
     let generations = shown.iter().map(|channel| channel.generation).collect();
     let recopy = MirrorChange::Recopy { generations, cluster_id: source.cluster_id };
     change(mirrors, caller, name, mirror.id, recopy).await?;
@@ -231,7 +244,8 @@ async fn broken<'a>(
     catalogue: &'a Catalogue,
     name: &'a str,
 ) -> Result<Vec<&'a Channel>, MirrorError> {
-    let (copies, mut found) = (copies::of_cluster(mirrors, Some(name), true).await, Vec::new());
+    let copies = copies::of_cluster(mirrors, Some(name), true).await;
+    let mut found = Vec::new();
     for (channel, _) in catalogue.mirrored(name) {
         if channel
             .logs()

@@ -105,10 +105,13 @@ pub(crate) async fn plan(
 ) -> Result<MirrorPlan, ErrorReply> {
     let client = mirrors.client(name, None);
     let metadata = client.metadata(None).await.map_err(refused)?;
-    let (cluster_id, brokers) = (metadata.cluster_id.clone(), metadata.brokers.values().cloned().collect());
+    let cluster_id = metadata.cluster_id.clone();
+    let brokers = metadata.brokers.values().cloned().collect();
     let plan = MirrorPlan { cluster_id, brokers, ..MirrorPlan::default() };
     mirrors.broker.catch_up_catalogue().await;
-    let (catalogue, problems) = (mirrors.catalogue(), Problems::default());
+
+    let catalogue = mirrors.catalogue();
+    let problems = Problems::default();
     let verdicts = Verdicts::default();
     let mut planner = Planner {
         mirrors,
@@ -122,6 +125,7 @@ pub(crate) async fn plan(
         problems,
         verdicts,
     };
+
     // Each further question to a broker that this node does not reach would wait for a timeout.
     let reaches_all = Box::pin(planner.check_nodes()).await;
     let sizes = match reaches_all {
@@ -135,6 +139,7 @@ pub(crate) async fn plan(
     if reaches_all {
         Box::pin(planner.check_groups()).await;
     }
+
     Box::pin(planner.check_access(reaches_all)).await;
     Box::pin(planner.check_protection()).await;
     Box::pin(planner.list_omissions(reaches_all)).await;
@@ -176,6 +181,7 @@ impl Planner<'_> {
             if topic.is_internal || !self.spec.has_topic(name) {
                 continue;
             }
+
             let mut verdict = self.verdicts.topic(name);
             if let Err(reason) = check_name(name) {
                 let problem = Problem::not_stored(format!("channel {}", quoted(name)), reason);
@@ -185,15 +191,18 @@ impl Planner<'_> {
             if let Err(error) = self.client.check(ApiKey::Metadata, &quoted(name), topic.error_code) {
                 verdict.block("the source does not describe it", error);
             }
+
             let is_taken =
                 self.catalogue.channel(name).filter(|channel| channel.is_live()).is_some_and(|channel| {
                     let is_own =
                         self.catalogue.link(channel.generation).is_some_and(|link| link.mirror == self.name);
                     !(is_own || adopt && channel.settings.is_read_only())
                 });
+
             if is_taken {
                 verdict.block("a channel has its name", Problem::Taken { topic: name.clone() });
             }
+
             let sizes = sizes.get(name).filter(|sizes| sizes.len() >= topic.partitions.len());
             let bytes = sizes.map(|sizes| sizes.values().copied().fold(0, u64::saturating_add));
             self.plan.topics.push(PlannedTopic { name: name.clone(), partitions: partitions(topic), bytes });
@@ -229,9 +238,11 @@ impl Planner<'_> {
                 }
             }
         }
+
         if self.problems.check(visibility::check_cluster(&self.client).await) == Some(false) {
             return;
         }
+
         let hidden = visibility::hidden(&self.client, &self.metadata, self.spec, sizes).await;
         let mut hidden = self.problems.check(hidden).unwrap_or_default();
         let request = MetadataRequest {
@@ -239,12 +250,14 @@ impl Planner<'_> {
             include_topic_authorized_operations: true,
             ..Default::default()
         };
+
         for topic in self.problems.check(self.client.ask(None, request).await).unwrap_or_default().topics {
             // A negative number means that the source does not tell.
             let allowed = topic.topic_authorized_operations;
             let is_denied = allowed >= 0 && allowed & (1 << bindings::number(Operation::Read)) == 0;
             hidden.extend(topic.name.filter(|name| is_denied && self.has_topic(name)));
         }
+
         for topic in hidden {
             let problem = Problem::Hidden { topic: topic.clone() };
             self.verdicts.topic(&topic).block("the mirror's user may not read it", problem);

@@ -45,11 +45,13 @@ pub(crate) async fn promote(
         let leader = mirrors.broker.meta_leader().filter(|leader| *leader != mirrors.broker.node());
         return Err(BrokerError::from(ProposeError::not_leader(GroupId::META, leader)).into());
     }
+
     let catalogue = mirrors.current_catalogue().await?;
     let selection = Selection::of(mirrors, &catalogue, name, topics).await?;
     if selection.is_promoted() {
         return Ok(MirrorAnswer::Promoted(selection.status(&catalogue)));
     }
+
     let mut obstacles = Obstacles::default();
     match Box::pin(selection.check(&mut obstacles)).await {
         Ok(Some(Complete { hash, members, .. })) if !members.is_empty() => {
@@ -80,6 +82,7 @@ pub(crate) async fn fail_over(
     if gap > GAP_MAX {
         return Err(MirrorError::GapTooLarge { gap }.into());
     }
+
     let catalogue = mirrors.current_catalogue().await?;
     let selection = Selection::of(mirrors, &catalogue, name, topics).await?;
     let promoted = |channel| selection.promoted(channel, PromotionKind::Failover, gap, None);
@@ -87,6 +90,7 @@ pub(crate) async fn fail_over(
         let channels = selection.channels.iter().map(|(channel, _)| promoted(channel)).collect();
         return selection.decide(caller, channels).await;
     }
+
     let mut status = selection.status(&catalogue);
     for shown in status.channels.iter_mut().filter(|shown| shown.promotion.is_none()) {
         shown.promotion =
@@ -156,6 +160,7 @@ impl<'a> Selection<'a> {
         let mirror = named(catalogue, name)?;
         let names: Vec<&str> = catalogue.linked(name).map(|(channel, _)| channel.name.as_str()).collect();
         check_patterns(name, topics, &names)?;
+
         let channels =
             catalogue.mirrored(name).filter(|(channel, _)| is_selected(topics, &channel.name)).collect();
         Ok(Self {
@@ -192,6 +197,7 @@ impl<'a> Selection<'a> {
         // The mirror may have found another matching topic meanwhile.
         let chosen: BTreeSet<_> = self.channels.iter().map(|(channel, _)| channel.generation).collect();
         status.channels.retain(|shown| shown.promotion.is_some() || chosen.contains(&shown.generation));
+
         // The clients arrive now, and a promoted mirror no longer says what it has left out.
         let known = crate::status::newest(&self.copies.syncs, self.name).problems.into_iter();
         status.problems.retain(|problem| problem.code == Some(Problem::FENCE));
@@ -247,6 +253,7 @@ impl<'a> Selection<'a> {
                 }
             }
         }
+
         // The fences come first: an end that is read behind its fence is final.
         let fenced = fenced(&client, &names).await?;
         let source = client.metadata(None).await?;
@@ -256,10 +263,12 @@ impl<'a> Selection<'a> {
                 obstacles.add(MirrorProblem::of(Problem::Hidden { topic }));
             }
         }
+
         check_ends(&client, &source, &ends, obstacles).await;
         if !obstacles.problems.is_empty() {
             return Ok(None);
         }
+
         let groups = match Box::pin(sync::finish(self.mirrors, self.name, &names)).await {
             Ok(groups) => groups,
             Err(problems) => {
@@ -267,6 +276,7 @@ impl<'a> Selection<'a> {
                 return Ok(None);
             }
         };
+
         // Copying the offsets takes a while, and the ends must still hold at the decision.
         check_ends(&client, &source, &ends, obstacles).await;
         let generations = self.channels.iter().map(|(channel, _)| channel.generation.get());
@@ -277,6 +287,7 @@ impl<'a> Selection<'a> {
                 if fenced.contains(&channel.name) { PromotionKind::Fenced } else { PromotionKind::Quiet };
             self.promoted(channel, kind, 0, Some(&source))
         });
+
         Ok(obstacles.problems.is_empty().then(|| Complete {
             hash,
             members: groups.members,
@@ -293,7 +304,9 @@ impl<'a> Selection<'a> {
         if let Some(problem) = self.copies.problems.get(&log) {
             return Err(problem.clone());
         }
-        let (end, lag) = (copy.end, lag_of(Some(copy), self.mirrors.broker.time()));
+
+        let end = copy.end;
+        let lag = lag_of(Some(copy), self.mirrors.broker.time());
         let error = match (copy.source_end.filter(|known| *known > end), lag.ms) {
             _ if copy.state == CopyState::Paused => MirrorError::Paused { name: self.name.to_owned() },
             (Some(known), _) => MirrorError::OtherEnd { place, end, source_end: known.get().cast_signed() },
@@ -310,7 +323,8 @@ impl<'a> Selection<'a> {
     /// Both sides must have the same topics and partitions, also those that the mirror has not noticed yet.
     fn check_topics(&self, source: &Metadata, names: &BTreeSet<String>, obstacles: &mut Obstacles) {
         for (channel, link) in &self.channels {
-            let (topic, found) = (channel.name.clone(), channel.groups.len());
+            let topic = channel.name.clone();
+            let found = channel.groups.len();
             let same =
                 source.topics.get(&topic).filter(|known| link.topic.0 == 0 || known.topic_id == link.topic);
             match same.filter(|known| known.error_code == ErrorCode::NONE).map(|known| known.partitions.len())
@@ -324,7 +338,8 @@ impl<'a> Selection<'a> {
             source.topics.iter().filter(|(name, topic)| !topic.is_internal && !names.contains(*name))
         {
             if self.mirror.follows(name) && is_selected(self.topics, name) {
-                let (topic, expected) = (crate::source::printable(name), topic.partitions.len());
+                let expected = topic.partitions.len();
+                let topic = crate::source::printable(name);
                 obstacles.add(MirrorError::NotCopied { topic, found: 0, expected }.into());
             }
         }
@@ -384,7 +399,8 @@ fn left_behind(
     listed: u64,
     fetched: &PartitionData,
 ) -> Option<MirrorError> {
-    let (own, has_more) = (end.get().cast_signed(), fetched.records.0.iter().any(|bytes| !bytes.is_empty()));
+    let own = end.get().cast_signed();
+    let has_more = fetched.records.0.iter().any(|bytes| !bytes.is_empty());
     let ends = [fetched.high_watermark, listed.cast_signed(), own.saturating_add(has_more.into())];
     match ends.into_iter().find(|other| *other != own) {
         Some(source_end) => Some(MirrorError::OtherEnd { place, end, source_end }),

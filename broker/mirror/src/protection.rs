@@ -59,9 +59,11 @@ pub(crate) async fn missing(
         return Ok(None);
     };
     let mut missing = Vec::new();
+
     if encryption.value.as_deref() == Some("true") && catalogue.master_key().is_none() {
         missing.push(Problem::NotEncrypted);
     }
+
     let revoked =
         settings.iter().filter_map(|one| one.name.strip_prefix(REVOKED_SETTING_PREFIX)?.parse().ok());
     missing.extend(
@@ -95,6 +97,7 @@ impl LocalGroups {
         if others.is_empty() {
             return Ok(local);
         }
+
         let catalogue = mirrors.catalogue();
         self.channels.retain(|name, channels| !channels.is_empty() && catalogue.claim(name).is_some());
         for (name, group) in catalogue.share_groups().iter().filter(|(name, _)| matches(name)) {
@@ -102,6 +105,7 @@ impl LocalGroups {
                 local.insert(name.to_owned());
             }
         }
+
         let is_consumer_group =
             |name: &str| !is_coordinator_name(name) && !catalogue.share_groups().has_subscribed(name);
         let mut names: Vec<&str> = catalogue.claimed_names().collect();

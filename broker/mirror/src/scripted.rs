@@ -76,7 +76,9 @@ impl Log {
     /// Takes the bounds and batches of a recorded fetch, and gives its very answer to each fetch at `offset`.
     pub(crate) fn replay(&mut self, offset: i64, name: &str) {
         let data = recorded_fetch(name);
-        (self.start, self.end) = (data.log_start_offset, data.high_watermark);
+        self.start = data.log_start_offset;
+        self.end = data.high_watermark;
+
         let mut rest = data.records.clone().joined();
         while let Ok(Some(batch)) = AnyBatch::take_first(&mut rest, BatchLimits::CAP) {
             let BatchHeader { base_offset, last_offset_delta, leader_epoch, .. } = *batch.header();
@@ -101,12 +103,16 @@ impl Log {
             None if from > self.end => return recorded_fetch("fetch-error-beyond-end"),
             None => {}
         }
+
         let batches: Vec<_> = self.batches.range(from..).map(|(_, batch)| batch.clone()).collect();
         let whole = batches.first().filter(|_| sent == 0).map_or(0, Bytes::len);
         let limit = bytes_max.saturating_sub(sent).min(asked.partition_max_bytes.try_into().unwrap());
         let mut records = Batches(batches).joined();
         records.truncate(limit.max(whole));
-        let (log_start_offset, high_watermark, records) = (self.start, self.end, Batches(vec![records]));
+
+        let log_start_offset = self.start;
+        let high_watermark = self.end;
+        let records = Batches(vec![records]);
         PartitionData {
             log_start_offset,
             high_watermark,
@@ -197,6 +203,7 @@ impl Script {
                 self.topics.keys().filter(is_shown).cloned().collect()
             }
         };
+
         let describe = |name: String| {
             let error_code =
                 self.topics.get(&name).map_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, |topic| topic.error);
@@ -210,8 +217,9 @@ impl Script {
                         ..Default::default()
                     }
                 });
-            let (topic_id, partitions) =
-                (topic.map_or(ChannelUuid(0), |topic| topic.id), partitions.collect());
+
+            let topic_id = topic.map_or(ChannelUuid(0), |topic| topic.id);
+            let partitions = partitions.collect();
             kafka::MetadataResponseTopic {
                 error_code,
                 name: Some(name),
@@ -220,12 +228,14 @@ impl Script {
                 ..Default::default()
             }
         };
+
         let broker = |node_id| kafka::MetadataResponseBroker {
             node_id,
             host: "broker".to_owned(),
             port: node_id,
             rack: None,
         };
+
         kafka::MetadataResponse {
             brokers: vec![broker(0), broker(1)],
             cluster_id: Some(self.cluster_id.clone()),
@@ -291,13 +301,16 @@ impl Sources for Scripted {
             let [name, address, cause] = [NAME, "bootstrap:0", "it is down"].map(str::to_owned);
             return Box::pin(std::future::ready(Err(SourceError::Unreachable { name, address, cause })));
         }
+
         let metadata = versions.iter_mut().find(|one| one.api_key == ApiKey::Metadata.number()).unwrap();
         metadata.max_version = metadata_version.unwrap_or(metadata.max_version);
         for (api, last) in [(ApiKey::Fetch, 4), (ApiKey::Metadata, 4), (ApiKey::ListOffsets, 1)] {
             let offered = versions.iter_mut().filter(|offered| is_old && offered.api_key == api.number());
             offered.for_each(|offered| offered.max_version = last);
         }
-        let (source, address) = (self.clone(), address.unwrap_or("broker:0").to_owned());
+
+        let source = self.clone();
+        let address = address.unwrap_or("broker:0").to_owned();
         let link: Box<dyn Link> = Box::new(Connected { source, address, versions, session: None });
         Box::pin(std::future::ready(Ok(link)))
     }
@@ -324,6 +337,7 @@ impl Connected {
             script.fetches.push(request.clone());
             script.next_fetch.take()
         };
+
         let kept = self.session.get_or_insert_default();
         let mut session = if request.session_epoch > 0 { kept.clone() } else { Session::new() };
         for topic in &request.topics {
@@ -335,11 +349,13 @@ impl Connected {
                 }
             }
         }
+
         for gone in &request.forgotten_topics_data {
             session.retain(|((name, id, partition), ..)| {
                 (name, *id) != (&gone.topic, gone.topic_id) || !gone.partitions.contains(partition)
             });
         }
+
         let mut changed = self.source.changed.subscribe();
         let news = async {
             while fixed.is_none()
@@ -347,9 +363,11 @@ impl Connected {
                 && changed.changed().await.is_ok()
             {}
         };
+
         tokio::time::timeout(Duration::from_millis(request.max_wait_ms.try_into().unwrap()), news)
             .await
             .unwrap_or_default();
+
         let response = fixed.unwrap_or_else(|| self.read(request, &mut session).0);
         if request.session_epoch < 0 {
             return response;
@@ -360,8 +378,12 @@ impl Connected {
 
     /// The partitions that have changed, and whether one has records or an error. Those move to the end of the session.
     fn read(&self, request: &FetchRequest, session: &mut Session) -> (FetchResponse, bool) {
-        let (script, broker) = (self.source.script.lock().unwrap(), i32::from(self.address.ends_with('1')));
-        let (mut response, mut sent, mut served) = (FetchResponse::default(), 0, Vec::new());
+        let script = self.source.script.lock().unwrap();
+        let broker = i32::from(self.address.ends_with('1'));
+        let mut response = FetchResponse::default();
+        let mut sent = 0;
+        let mut served = Vec::new();
+
         for (key, asked, told) in session.iter_mut() {
             let read = |log: &Log| match &log.committed {
                 Some(data) if request.isolation_level == 1 => data.clone(),
@@ -374,11 +396,13 @@ impl Connected {
             let size: usize = data.records.0.iter().map(Bytes::len).sum();
             let is_news =
                 size > 0 || data.error_code != ErrorCode::NONE || data.diverging_epoch.end_offset >= 0;
+
             sent += size;
             served.extend(is_news.then(|| key.clone()));
             let bounds = (data.log_start_offset, data.high_watermark);
             if told.replace(bounds) != Some(bounds) || is_news {
-                let (topic, topic_id) = (key.0.clone(), key.1);
+                let topic = key.0.clone();
+                let topic_id = key.1;
                 response.responses.push(kafka::FetchableTopicResponse {
                     topic,
                     topic_id,
@@ -386,6 +410,7 @@ impl Connected {
                 });
             }
         }
+
         session.sort_by_key(|(key, ..)| served.contains(key));
         (response, !served.is_empty())
     }
@@ -404,7 +429,9 @@ impl Link for Connected {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other APIs have fixed responses")]
     fn ask(&mut self, version: i16, request: Request) -> BoxFuture<'_, Result<Response, SourceError>> {
         Box::pin(async move {
-            let (api, name, address) = (request.api(), NAME.to_owned(), self.address.clone());
+            let api = request.api();
+            let name = NAME.to_owned();
+            let address = self.address.clone();
             let frame = kafka::encode_request(version, 0, None, &request).freeze().slice(4..);
             let fixed = self.source.script.lock().unwrap().fixed.get(&api).cloned();
             let response = match kafka::decode_request(frame).unwrap() {
@@ -421,12 +448,14 @@ impl Link for Connected {
                 }
                 _ => return Err(SourceError::Unsupported { name, address, api }),
             };
+
             tokio::task::yield_now().await;
             let frame = kafka::encode_response(api, version, 0, &response).freeze().slice(4..);
             let script = self.source.script.lock().unwrap();
             if script.frame_bytes_max.is_some_and(|max| frame.len() > max) {
                 return Err(SourceError::Malformed { name, address, found: "too many bytes".to_owned() });
             }
+
             script
                 .outage
                 .clone()
@@ -453,8 +482,10 @@ impl Fixture {
     }
 
     pub(crate) async fn start(rate: Option<u64>) -> Self {
-        let ((node, broker), source) = (TestNode::start_with_broker().await, Scripted::default());
+        let (node, broker) = TestNode::start_with_broker().await;
+        let source = Scripted::default();
         source.with(|script| script.cluster_id = "first".to_owned());
+
         let mirrors = Mirrors::new(broker, node.handle(), Arc::new(source.clone()));
         mirrors.spawn(Box::pin(copier::run(Arc::clone(&mirrors))));
         let spec =
@@ -487,6 +518,7 @@ impl Fixture {
             let setting = Setting::named(name).unwrap();
             settings.set(setting, setting.parse(value).unwrap());
         }
+
         let mut topics = self.source.with(|script| script.topics.clone());
         topics.retain(|name, _| self.mirrors.catalogue().channel(name).is_none());
         let channel = |(name, topic): (String, Topic)| {
@@ -495,6 +527,7 @@ impl Fixture {
             let new = NewChannel { name, uuid, partitions, replicas: None, segment_bytes: 1 << 24 };
             MirroredChannel { new, topic: topic.id, settings: settings.clone() }
         };
+
         let names: Vec<_> = topics.keys().cloned().collect();
         self.change(MirrorChange::AddChannels {
             channels: topics.into_iter().map(channel).collect(),
@@ -524,7 +557,8 @@ impl Fixture {
 
     /// All batches that a client gets.
     pub(crate) async fn read(&self, log: LogId, isolation: Isolation) -> Vec<AnyBatch> {
-        let (mut offset, mut batches) = (self.mirrors.handle.log_start(log).unwrap(), Vec::new());
+        let mut offset = self.mirrors.handle.log_start(log).unwrap();
+        let mut batches = Vec::new();
         loop {
             let asked = [LogFetch { log, offset, bytes_max: 1 << 20, any_replica: false, isolation }];
             let limits = FetchLimits { bytes_min: 0, bytes_max: 1 << 20, wait: Duration::ZERO };

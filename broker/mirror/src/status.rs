@@ -62,22 +62,26 @@ pub(crate) async fn answer(
         // Another node may have changed the mirror a moment ago.
         mirrors.broker.catch_up_catalogue().await;
     }
+
     let copies = match mirrors.catalogue().mirrors().count() {
         0 => ClusterCopies::default(),
         _ => copies::of_cluster(mirrors, name.as_deref(), false).await,
     };
     let catalogue = mirrors.catalogue();
+
     if let Some(name) = &name {
         named(&catalogue, name)?;
         let names: Vec<&str> = catalogue.linked(name).map(|(channel, _)| channel.name.as_str()).collect();
         check_patterns(name, topics, &names)?;
     }
+
     mirrors.status.unknown_since.lock().unwrap_or_else(PoisonError::into_inner).retain(
         |(id, generation), _| {
             catalogue.mirrors().any(|(_, mirror)| mirror.id == *id)
                 && (*generation == Generation::ZERO || catalogue.link(*generation).is_some())
         },
     );
+
     let survey = Survey { mirrors, catalogue: &catalogue, copies: &copies, partitions };
     let wanted = catalogue.mirrors().filter(|(found, _)| name.as_deref().is_none_or(|name| name == *found));
     Ok(MirrorAnswer::Status(wanted.map(|(name, mirror)| survey.status(name, mirror, topics)).collect()))
@@ -94,13 +98,17 @@ pub(crate) struct Survey<'a> {
 
 impl Survey<'_> {
     pub(crate) fn status(&self, name: &str, mirror: &Mirror, topics: &[String]) -> MirrorStatus {
-        let (time, mut notes) = (self.mirrors.broker.time(), Notes::default());
+        let time = self.mirrors.broker.time();
+        let mut notes = Notes::default();
         if mirror.state == MirrorState::Paused {
             notes.cause(MirrorError::Paused { name: name.to_owned() }.into());
         }
-        let (sync, watch) = (newest(&self.copies.syncs, name), newest(&self.copies.watches, name));
+
+        let sync = newest(&self.copies.syncs, name);
+        let watch = newest(&self.copies.watches, name);
         let of_sync = sync.problems.into_iter().filter(|_| mirror.state == MirrorState::Following);
         of_sync.take(MIRROR_PROBLEMS_MAX / 2).chain(watch.problems).for_each(|problem| notes.cause(problem));
+
         let selected = self.catalogue.linked(name).filter(|(channel, _)| is_selected(topics, &channel.name));
         let mut channels: Vec<_> =
             selected.map(|(channel, link)| self.channel(mirror, channel, link, time, &mut notes)).collect();
@@ -110,6 +118,7 @@ impl Survey<'_> {
                 Some(MirrorError::LeftBehind { topic: topic.clone() }.into())
             });
         }
+
         // Topics that the mirror has not found yet are missing, too.
         let state = match (mirror.state, sync.synced_at) {
             (MirrorState::Promoted, _) => CopyState::Promoted,
@@ -117,12 +126,14 @@ impl Survey<'_> {
             (MirrorState::Following, Some(_)) => CopyState::Following,
             (MirrorState::Following, None) => CopyState::CatchingUp,
         };
+
         let of_rest = match state == CopyState::Promoted {
             true => nothing_to_copy(state),
             false => lag(state, sync.synced_at.map(|_| 0), sync.synced_at, time),
         };
         let unknown_for = self.unknown_for(mirror, Generation::ZERO, of_rest.ms.is_none());
         notes.if_behind(of_rest, unknown_for, None, || "topics, settings, group offsets and ACLs".to_owned());
+
         let (concerns, problems) = notes.finish(self.catalogue);
         MirrorStatus {
             name: name.to_owned(),
@@ -157,6 +168,7 @@ impl Survey<'_> {
             }
             None => self.following(mirror, channel, time, notes),
         };
+
         let listed = channel.logs().filter(|_| self.partitions && link.promotion.is_none());
         let shown = |promotion: &Promotion| match self.partitions {
             true => crate::promotion::stated(promotion.clone()),
@@ -184,8 +196,8 @@ impl Survey<'_> {
         let total = lags.iter().map(|(_, lag)| *lag).reduce(sum).unwrap_or_else(|| lag_of(None, time));
         let unknown_for = self.unknown_for(mirror, channel.generation, total.ms.is_none());
         for (log, lag) in lags {
-            let (problem, place) =
-                (|| self.copies.problems.get(&log).cloned(), || place(&channel.name, log.partition));
+            let problem = || self.copies.problems.get(&log).cloned();
+            let place = || place(&channel.name, log.partition);
             match lag.state {
                 CopyState::Halted => notes.concern(MirrorConcernKind::Halted, Some(log), problem),
                 CopyState::Unproven => notes.concern(MirrorConcernKind::Unproven, Some(log), problem),
@@ -209,6 +221,7 @@ impl Survey<'_> {
             since.remove(&(mirror.id, generation));
             return Duration::ZERO;
         }
+
         let now = self.mirrors.effects().now();
         now.saturating_sub(*since.entry((mirror.id, generation)).or_insert(now))
     }
@@ -312,13 +325,15 @@ impl Notes {
     }
 
     fn finish(self, catalogue: &Catalogue) -> (Vec<MirrorConcern>, Vec<MirrorProblem>) {
-        let (mut concerns, mut all) = (Vec::new(), Vec::new());
+        let mut concerns = Vec::new();
+        let mut all = Vec::new();
         for (kind, (logs, problems)) in self.concerns {
             let causes = self.causes.iter().filter(|_| kind == MirrorConcernKind::Behind);
             let first = problems.iter().chain(causes).take(CAUSES_MAX).cloned().collect();
             concerns.push(MirrorConcern { kind, affected: catalogue.affected(logs), problems: first });
             all.extend(problems);
         }
+
         all.extend(self.causes);
         all.truncate(MIRROR_PROBLEMS_MAX);
         (concerns, all)

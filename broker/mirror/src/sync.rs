@@ -103,7 +103,8 @@ impl Shared {
 
 /// Compares all mirrors, each at its own pace, while this node leads the meta group.
 pub(crate) async fn run(mirrors: Arc<Mirrors>) {
-    let (mut names, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut names = BTreeSet::new();
+    let mut running = FuturesUnordered::new();
     let mut changes = mirrors.handle.watch_catalogue();
     loop {
         for (name, _) in mirrors.catalogue().mirrors() {
@@ -130,6 +131,7 @@ async fn follow(mirrors: Arc<Mirrors>, name: String) -> String {
         let mut problems = Problems::default();
         let read_at = compare(&mirrors, &name, &comparison, &mut problems).await;
         let read_at = problems.check(read_at).flatten().filter(|_| problems.failures.is_empty());
+
         if let Some((_, info)) = mirrors.sync.all().get_mut(&name) {
             *info = SyncInfo { synced_at: read_at.or(info.synced_at), problems: problems.into_list() };
         }
@@ -142,7 +144,8 @@ async fn follow(mirrors: Arc<Mirrors>, name: String) -> String {
 /// The comparison of a mirror, if this node leads the meta group. Another leader may have changed anything, so each
 /// term has a new one.
 fn comparison(mirrors: &Mirrors, name: &str) -> Option<Arc<Comparison>> {
-    let (catalogue, mut all) = (mirrors.catalogue(), mirrors.sync.all());
+    let catalogue = mirrors.catalogue();
+    let mut all = mirrors.sync.all();
     let known = all.remove(name);
     let term = mirrors.handle.status(GroupId::META).filter(|_| mirrors.leads(GroupId::META))?.term;
     let mirror = catalogue.mirror(name).filter(|mirror| mirror.state != MirrorState::Promoted)?;
@@ -164,18 +167,21 @@ async fn compare(
 ) -> Result<Option<TimestampMs>, SourceError> {
     let client = &comparison.client;
     let memory = &mut *comparison.memory.lock().await;
-    let (metadata, catalogue) = (client.metadata(None).await?, mirrors.catalogue());
+    let metadata = client.metadata(None).await?;
+    let catalogue = mirrors.catalogue();
     let mirror = catalogue.mirror(name).filter(|mirror| mirror.id == comparison.of.0);
     let Some(mirror) = mirror.filter(|mirror| mirror.state == MirrorState::Following) else {
         return Ok(None);
     };
     let round = Round { mirrors, name, mirror, client, metadata, promoted: None };
     let is_thorough = memory.rounds.is_multiple_of(THOROUGH_EVERY);
+
     memory.rounds += 1;
     if is_thorough {
         memory.positions.forget();
         memory.local_groups = LocalGroups::default();
     }
+
     Box::pin(topics::sync(&round, &mut memory.topics, problems)).await;
     Box::pin(rules::sync(&round, &mut memory.local_groups, problems)).await;
     let may_describe = problems.check(visibility::check_cluster(client).await) == Some(true);
@@ -210,16 +216,19 @@ pub(crate) async fn finish(
         vec![MirrorProblem::of(Problem::not_stored("the last group offsets", cause))]
     };
     let comparison = comparison(mirrors, name).ok_or_else(changed)?;
-    let (client, mut problems) = (&comparison.client, Problems::default());
+    let client = &comparison.client;
+    let mut problems = Problems::default();
     let memory = &mut *comparison.memory.lock().await;
     let metadata = client.metadata(None).await.map_err(|error| vec![MirrorProblem::of(error)])?;
     let catalogue = mirrors.catalogue();
     let mirror = catalogue.mirror(name).filter(|mirror| mirror.id == comparison.of.0).ok_or_else(changed)?;
     let round = Round { mirrors, name, mirror, client, metadata, promoted: Some(topics) };
+
     problems.check(visibility::check_cluster(client).await);
     Box::pin(topics::sync(&round, &mut topics::Memory::default(), &mut problems)).await;
     Box::pin(rules::sync(&round, &mut LocalGroups::default(), &mut problems)).await;
     memory.positions = positions::Memory::default();
+
     let hash = Box::pin(positions::finish(&round, &mut problems)).await;
     if problems.failures.iter().all(|problem| problem.code == Some(Problem::MEMBERS)) {
         return Ok(LastOffsets { hash, members: problems.failures });

@@ -86,12 +86,14 @@ async fn counterpart<'a>(
 
 /// Copies the rest of one log's tail. `result` says how far it has come.
 pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut LogResult) -> Result<()> {
-    let (catalogue, name) = (job.mirrors.catalogue(), &job.run.name);
+    let catalogue = job.mirrors.catalogue();
+    let name = &job.run.name;
     let found = catalogue
         .channel_of(log.generation)
         .and_then(|channel| Some((channel, kind(&catalogue, name, channel, prefix)?)));
     let (channel, kind) =
         found.ok_or_else(|| JobError::Gone { what: format!("tail of log {log} in mirror `{name}`") })?;
+
     // The mode comes before the bounds. So the end of a log that is not writable is final.
     let marks = job.mirrors.handle.readers().mirror_marks(log);
     let marks = marks.ok_or_else(|| sides::not_ready("the log of a job"))?;
@@ -106,6 +108,7 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
             ((0, 0), counterpart(&job.run.source, channel, log).boxed().await?)
         }
     };
+
     let destination = job.run.destination.partition(&format!("{prefix}{}", channel.name), log).await?;
     let mut writer = Writer::resume(job, channel, log, &destination, first).boxed().await?;
     let is_recreated =
@@ -113,12 +116,15 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
     if is_recreated && prefix.is_empty() {
         writer.check_is_empty().boxed().await?;
     }
+
     let tail = Tail { kind, local, unless_in: source.as_ref().map(Side::Remote) };
     let written = writer.write(tail, bounds.stable).boxed().await;
-    (result.start, result.end, result.records) =
-        (Offset(first), Offset(writer.progress.next), writer.progress.records);
+    result.start = Offset(first);
+    result.end = Offset(writer.progress.next);
+    result.records = writer.progress.records;
     written?;
     result.end = Offset(bounds.stable);
+
     if writer.progress.missed_to > 0 {
         let below = writer.progress.missed_to;
         // Kafka Streams deletes each record of such a topic that it has processed.
@@ -129,6 +135,7 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
             JobError::TailRemoved { below }.add_to(&mut result.outcome, &mut result.messages);
         }
     }
+
     let mut receipt = (kind == Kind::Diverged).then_some(Receipt::Saved);
     if kind == Kind::Promoted && prefix.is_empty() {
         let is_source = destination.cluster_id == job.mirror()?.cluster_id;
@@ -139,9 +146,11 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
         } else if is_source {
             receipt = Some(Receipt::Returned);
         }
+
         let common_end = (is_source && is_copied_topic).then_some(point);
         groups::translate(job, &writer, common_end, first, result).boxed().await?;
     }
+
     let why = if marks.mode == LogMode::Writable {
         "clients can still write: run `tidelog channel configure --read-only`"
     } else if bounds.stable < bounds.end {

@@ -57,6 +57,7 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
     let Some((channel, link)) = catalogue.channel_of(log.generation).zip(link) else {
         return Err(JobError::Gone { what: format!("log {log} in mirror `{}`", job.run.name) });
     };
+
     if link
         .promotion
         .as_ref()
@@ -65,6 +66,7 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
         result.messages.push("it was added after the promotion, and has no copied record".to_owned());
         return Ok(());
     }
+
     let partition = job.run.source.partition(&channel.name, log).await?;
     if link.topic.0 != 0 && partition.id != link.topic {
         return Err(JobError::Differs {
@@ -72,16 +74,20 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
             what: "the source has created its topic again".to_owned(),
         });
     }
-    let (source, copy) = (Side::Remote(&partition), Side::Local(job.mirrors, log));
+
+    let source = Side::Remote(&partition);
+    let copy = Side::Local(job.mirrors, log);
     let log_end = source.bound(Bound::LogEnd).await?;
     let before = source.bounds().await?;
     let mut own = caught_up(job, log, Bounds { end: before.end.max(log_end), ..before }).await?;
-    let (MirrorMarks { unproven, halt, .. }, cutover) =
-        (marks(job, log)?, sides::promotion_point(job.mirrors, log)?);
+    let MirrorMarks { unproven, halt, .. } = marks(job, log)?;
+    let cutover = sides::promotion_point(job.mirrors, log)?;
     let halt = halt.filter(|halt| cutover.is_none() && halt.code != DIFFERS);
+
     result.messages.extend(halt.map(|halt| format!("it is halted: {}", halt.message)));
     let after = source.bounds().await?;
     own.end = cutover.map_or(own.end, |(point, _)| point.min(own.end));
+
     let is_compacted = catalogue.settings(channel).compacts() || sides::compacted_to(job.mirrors, log) > 0;
     let mut comparison = Comparison {
         job,
@@ -95,6 +101,7 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
         is_promoted: cutover.is_some(),
         has_topic_id: link.topic.0 != 0,
     };
+
     let mut compared = comparison.run(result).await;
     // Compaction may have run between two reads, or have been switched on. A true difference is still there.
     if matches!(compared, Err(JobError::Differs { .. }))
@@ -106,10 +113,12 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
     if let Err(JobError::Differs { offset, .. }) = compared {
         result.end = Offset(offset);
     }
+
     compared?;
     if comparison.is_promoted {
         return Box::pin(returned::check(&comparison)).await;
     }
+
     end_halt(&comparison, result).await?;
     check_complete(&comparison, log_end)?;
     if unproven.is_some() {
@@ -125,11 +134,15 @@ fn marks(job: Job<'_>, log: LogId) -> Result<MirrorMarks> {
 
 /// The bounds of the copy once they have reached `wanted`, or when that takes too long.
 async fn caught_up(job: Job<'_>, log: LogId, wanted: Bounds) -> Result<Bounds> {
-    let (effects, copy) = (job.mirrors.effects(), Side::Local(job.mirrors, log));
+    let effects = job.mirrors.effects();
+    let copy = Side::Local(job.mirrors, log);
     let limit = if job.run.has_waited.load(Ordering::Relaxed) { CATCH_UP / 15 } else { CATCH_UP };
-    let (deadline, follows) = (effects.now() + limit, job.mirror()?.state == MirrorState::Following);
+    let deadline = effects.now() + limit;
+    let follows = job.mirror()?.state == MirrorState::Following;
+
     loop {
-        let (own, marks) = (copy.bounds().await?, marks(job, log)?);
+        let own = copy.bounds().await?;
+        let marks = marks(job, log)?;
         let has_reached = own.end >= wanted.end && own.start >= wanted.start && own.stable >= wanted.stable;
         if has_reached || !follows || marks.halt.is_some() || marks.cutover.is_some() {
             return Ok(own);
@@ -143,7 +156,8 @@ async fn caught_up(job: Job<'_>, log: LogId, wanted: Bounds) -> Result<Bounds> {
 }
 
 async fn source_compacts(job: Job<'_>, topic: &str) -> bool {
-    let (source, names) = (&job.run.source, [topic.to_owned()]);
+    let source = &job.run.source;
+    let names = [topic.to_owned()];
     let found = retried!(source, source.client.settings(Client::TOPIC, &names)).unwrap_or_default();
     let mut settings = found.values().flatten().flatten();
     settings.any(|one| {
@@ -166,6 +180,7 @@ fn check_complete(&Comparison { before, own, .. }: &Comparison<'_>, log_end: u64
             own.end
         ));
     }
+
     if own.start < before.start {
         return behind(format!(
             "the copy starts at {}, but the source has deleted everything below {}",
@@ -185,6 +200,7 @@ async fn end_halt(
         result.messages.push(format!("it is halted: {}", halt.message));
         return Ok(());
     }
+
     note(job, log, CopyNote::Resume).await?;
     result.messages.push(
         "it is no longer halted: run `tidelog mirror resume` to protect it from deletion again".to_owned(),

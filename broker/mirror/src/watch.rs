@@ -55,7 +55,8 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
     let mut clients: BTreeMap<(u64, String), Client> = BTreeMap::new();
     loop {
         mirrors.effects().sleep(INTERVAL).await;
-        let (catalogue, mut before) = (mirrors.catalogue(), std::mem::take(&mut clients));
+        let catalogue = mirrors.catalogue();
+        let mut before = std::mem::take(&mut clients);
         let mut rounds = Vec::new();
         for (name, mirror) in catalogue.mirrors() {
             if mirrors.leads(GroupId::META)
@@ -68,6 +69,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
                 rounds.push(round(&mirrors, &catalogue, mirror, client));
             }
         }
+
         mirrors.watch.lock().retain(|id, _| clients.keys().any(|(watched, _)| watched == id));
         join_all(rounds).await;
     }
@@ -101,7 +103,9 @@ async fn look(
         .collect();
     let found = client.offsets(&source, &all, Bound::LogEnd).await;
     let mut starts = client.offsets(&source, &without_copy, Bound::Start).await;
-    let (mut suspects, mut failure) = (Vec::new(), None);
+    let mut suspects = Vec::new();
+    let mut failure = None;
+
     for (key, found) in found {
         let Some(expected) = expected.get(&key).copied() else { continue };
         let allowed = match expected {
@@ -115,10 +119,13 @@ async fn look(
             (Err(error), _) | (_, Err(error)) => failure = Some(error),
         }
     }
+
     let (suspects, unknown) = unexplained(mirrors, catalogue, &source, suspects).await;
     let keys: Vec<TopicPartition> = suspects.iter().map(|(key, ..)| key.clone()).collect();
     let mirrored = client.are_mirrored(&source, &keys).await;
-    let (mut ends, mut topics) = (Vec::new(), BTreeSet::new());
+    let mut ends = Vec::new();
+    let mut topics = BTreeSet::new();
+
     for (key, expected, found) in suspects {
         match (expected, mirrored.get(&key)) {
             (Expected::UpTo { log, may_follow: false, .. }, _)
@@ -131,6 +138,7 @@ async fn look(
             }
         }
     }
+
     let topics: Vec<String> =
         topics.into_iter().take(LEFT_BEHIND_MAX.saturating_sub(mirror.left_behind.len())).collect();
     if !ends.is_empty() || !topics.is_empty() {
@@ -148,11 +156,15 @@ async fn unexplained(
     suspects: Vec<(TopicPartition, Expected, Range<u64>)>,
 ) -> (Vec<(TopicPartition, Expected, Offset)>, Option<ErrorReply>) {
     let log_of = |key: &TopicPartition| {
-        let (channel, partition) = (catalogue.channel(&key.0)?, Partition(key.1.cast_unsigned()));
+        let channel = catalogue.channel(&key.0)?;
+        let partition = Partition(key.1.cast_unsigned());
         channel.group(partition).map(|_| (channel, LogId { generation: channel.generation, partition }))
     };
     let logs: Vec<LogId> = suspects.iter().filter_map(|(key, ..)| Some(log_of(key)?.1)).collect();
-    let (tails, mut left, mut unknown) = (receipts::of_cluster(mirrors, &logs).await, Vec::new(), None);
+    let tails = receipts::of_cluster(mirrors, &logs).await;
+    let mut left = Vec::new();
+    let mut unknown = None;
+
     for (key, expected, new) in suspects {
         if let Some((channel, log)) = log_of(&key) {
             let Some(tail) = tails.get(&log) else {

@@ -93,6 +93,7 @@ impl Console {
             let listed = discovery.scopes_supported.iter().flatten().map(String::as_str);
             scopes.extend(listed.filter(|scope| USUAL_SCOPES.contains(scope)));
         }
+
         let challenge = digest::digest(&digest::SHA256, self.derive("verifier", &cookie).as_bytes());
         address
             .query_pairs_mut()
@@ -123,12 +124,14 @@ impl Console {
         let tokens = self.exchange(&discovery, cookie, code).await.map_err(failed)?;
         let id_token = Unverified::parse(&tokens.id_token)?;
         let mut claims = self.provider.claims(id_token, &self.settings.client_id).await?;
+
         if claims.text("nonce")? != self.derive("nonce", cookie) {
             return Err(refused("the ID token belongs to another login"));
         }
         if claims.0.get("azp").is_some_and(|client| *client != self.settings.client_id) {
             return Err(refused("the ID token belongs to another client"));
         }
+
         self.complete(&discovery, &mut claims, &tokens.access_token).await?;
         Ok((claims.login(&self.provider.settings, self.provider.environment.now())?, next))
     }
@@ -146,7 +149,8 @@ impl Console {
     }
 
     async fn exchange(&self, discovery: &Discovery, cookie: &str, code: &str) -> Result<Tokens, String> {
-        let (environment, client) = (&*self.provider.environment, &self.settings.client_id);
+        let environment = &*self.provider.environment;
+        let client = &self.settings.client_id;
         let url = discovery.token_endpoint.clone().ok_or("it has no `token_endpoint`")?;
         // RFC 6749, 2.3.1 encodes both parts once more than basic logins do.
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
@@ -193,6 +197,7 @@ impl Console {
         if let Some((_, found)) = last.as_ref().filter(|(at, _)| at.elapsed() < DISCOVERY_KEPT) {
             return found.clone().map_err(failed);
         }
+
         let found =
             Discovery::fetch(&*self.provider.environment, &self.provider.settings.issuer).await.map(Arc::new);
         *last = Some((Instant::now(), found.clone()));

@@ -68,6 +68,7 @@ impl Discovery {
         if found.issuer != issuer {
             return Err(format!("it calls itself {}, but its `issuer` is `{issuer}`", quoted(&found.issuer)));
         }
+
         // A provider on another machine must not send the node to a local port without TLS.
         let is_safe =
             |url: &&String| is_private_url(url) && (url.starts_with("https:") || issuer.starts_with("http:"));
@@ -100,6 +101,7 @@ impl Request {
                 answer.get("error").and_then(Value::as_str).map(|code| format!(" and {}", quoted(code)));
             return Err(format!("{url} answers with status {status}{}", code.unwrap_or_default()));
         }
+
         serde_json::from_slice(&body)
             .map_err(|_| format!("{url} does not answer with the JSON of OpenID Connect"))
     }

@@ -63,7 +63,8 @@ impl Keys {
     /// Ignores a `stored` text that is damaged, or from another issuer or address. An operator may have replaced that
     /// address because it is no longer trusted.
     pub(crate) fn new(settings: &Settings, stored: Option<&str>) -> Self {
-        let (issuer, url) = (settings.issuer.clone(), settings.jwks_url.clone());
+        let issuer = settings.issuer.clone();
+        let url = settings.jwks_url.clone();
         let stored = stored.and_then(|text| serde_json::from_str::<Self>(text).ok());
         let usable = stored.filter(|keys| keys.issuer == issuer && keys.url == url);
         usable.unwrap_or(Self { issuer, url, keys: Vec::new() })
@@ -80,6 +81,7 @@ impl Keys {
         });
         let old = std::mem::replace(&mut self.keys, new.collect());
         let count = self.keys.len();
+
         for key in old.into_iter().map(|key| Key { withdrawn: true, ..key }) {
             if key.is_trusted(now) && self.keys.iter().all(|other| other.jwk != key.jwk) {
                 self.keys.push(key);

@@ -85,7 +85,8 @@ impl Provider {
     /// The claims of a valid token for `audience`.
     pub(crate) async fn claims(&self, token: Unverified<'_>, audience: &str) -> Result<Claims, Error> {
         token.claims.check(&self.settings.issuer, audience, self.environment.now())?;
-        let (mut changes, mut verdict) = (self.state.subscribe(), None);
+        let mut changes = self.state.subscribe();
+        let mut verdict = None;
         let arrived = changes.borrow().begun;
         let is_decided = |state: &State| {
             verdict = match state.keys.check(&token, self.environment.now()) {
@@ -106,6 +107,7 @@ impl Provider {
             };
             verdict.is_some()
         };
+
         drop(timeout(KEY_WAIT_MAX, changes.wait_for(is_decided)).await);
         let cause = || self.status().failure.unwrap_or_else(|| "it has not answered yet".to_owned());
         verdict.unwrap_or_else(|| Err(Error::NoKeys { cause: cause() }))?;
@@ -150,14 +152,17 @@ impl Provider {
             state.begun += 1;
             false
         });
+
         let fetched = self.fetch().await;
-        let (has_answered, mut keys) = (fetched.is_ok(), self.state.borrow().keys.clone());
+        let has_answered = fetched.is_ok();
+        let mut keys = self.state.borrow().keys.clone();
         let failure = match fetched.map(|set| keys.replace(set.keys, self.environment.now())) {
             Ok(0) => Some("it has no key for RS256, PS256, ES256 or EdDSA".to_owned()),
             Ok(_) => None,
             Err(cause) => Some(cause),
         };
         let issuer = self.settings.issuer.as_str();
+
         match (&failure, self.status().failure) {
             (Some(cause), None) => {
                 tracing::warn!(issuer, %cause, "cannot refresh the keys of the OIDC provider; retrying");
@@ -165,7 +170,9 @@ impl Provider {
             (None, Some(_)) => tracing::info!(issuer, "the keys of the OIDC provider are current again"),
             (Some(_), Some(_)) | (None, None) => {}
         }
-        let (has_succeeded, text) = (failure.is_none(), serde_json::to_string(&keys).unwrap_or_default());
+
+        let has_succeeded = failure.is_none();
+        let text = serde_json::to_string(&keys).unwrap_or_default();
         self.state.send_modify(|state| {
             let succeeded = if has_succeeded { state.begun } else { state.succeeded };
             *state = State { keys, begun: state.begun, succeeded, failure };
@@ -182,6 +189,7 @@ impl Provider {
             return serde_json::from_str(&text)
                 .map_err(|_| "its `jwks_file` has no JSON object with `keys`".to_owned());
         }
+
         let url = match &self.settings.jwks_url {
             Some(url) => url.clone(),
             None => Discovery::fetch(environment, &self.settings.issuer).await?.jwks_uri,

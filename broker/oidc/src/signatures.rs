@@ -26,7 +26,8 @@ pub(crate) fn is_signed(token: &str, algorithm: Algorithm, key: &DecodingKey) ->
     RING.install_default().unwrap_or_default();
     // `token` checks the claims. The library reads the clock itself, and does not say what it has found.
     let mut signature_only = Validation::new(algorithm);
-    (signature_only.validate_exp, signature_only.validate_aud) = (false, false);
+    signature_only.validate_exp = false;
+    signature_only.validate_aud = false;
     signature_only.required_spec_claims.clear();
     key.family() == algorithm.family()
         && jsonwebtoken::decode::<IgnoredAny>(token, key, &signature_only).is_ok()

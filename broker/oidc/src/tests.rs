@@ -79,6 +79,7 @@ impl World {
             jwks_url: None,
             roles_claim: Some("/groups".to_owned()),
         };
+
         change(&mut settings);
         let node = Arc::new(Provider::new(settings, Box::new(self.clone()), self.state().stored.as_deref()));
         let task = Arc::clone(&node);
@@ -94,9 +95,12 @@ impl Environment for World {
     }
 
     fn send(&self, Request { url, authorization, form }: Request) -> Effect<'_, Answer> {
-        let (mut state, path) = (self.state(), url.trim_start_matches(ISSUER));
+        let mut state = self.state();
+        let path = url.trim_start_matches(ISSUER);
         state.requests.push([path.to_owned(), authorization.unwrap_or_default(), form.unwrap_or_default()]);
-        let (page, delay) = (state.pages.get(path).cloned(), state.delay);
+
+        let page = state.pages.get(path).cloned();
+        let delay = state.delay;
         Box::pin(async move {
             pass(delay).await;
             let page = page.ok_or("connection refused")?;

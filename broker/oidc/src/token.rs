@@ -38,6 +38,7 @@ impl<'a> Unverified<'a> {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(malformed("it has more than 48 KiB"));
         }
+
         let parts: Vec<&str> = text.splitn(4, '.').collect();
         let [header, claims, signature] = parts[..] else {
             return Err(malformed("it does not have three parts"));
@@ -47,10 +48,12 @@ impl<'a> Unverified<'a> {
         if header.get("crit").is_some() {
             return Err(malformed("its header demands an extension"));
         }
+
         let name = header.get("alg").and_then(Value::as_str).unwrap_or("none");
         if name.eq_ignore_ascii_case("none") || signature.is_empty() {
             return Err(Error::Algorithm { found: "unsigned".to_owned() });
         }
+
         let algorithm = name.parse::<Algorithm>().ok().filter(|algorithm| ALGORITHMS.contains(algorithm));
         let algorithm =
             algorithm.ok_or_else(|| Error::Algorithm { found: format!("signed with {}", quoted(name)) })?;
@@ -66,6 +69,7 @@ fn check_purpose(header: &Value, claims: &Value) -> Result<(), Error> {
         |part: &Value| part.get("typ").and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase();
     let of_header = kind(header);
     let explicit = of_header.trim_start_matches("application/").strip_suffix("+jwt");
+
     // Keycloak names the purpose in a claim.
     if explicit.is_some_and(|name| !matches!(name, "at" | "id_token"))
         || matches!(kind(claims).as_str(), "refresh" | "offline" | "logout")
@@ -92,6 +96,7 @@ impl Claims {
         if found != issuer {
             return Err(Error::Issuer { found: quoted(found), expected: issuer.to_owned() });
         }
+
         let audiences = texts("aud", self.0.get("aud").ok_or_else(|| Error::claim("aud", MISSING))?)?;
         if !audiences.contains(&audience) {
             return Err(Error::Audience {
@@ -99,10 +104,12 @@ impl Claims {
                 expected: audience.to_owned(),
             });
         }
+
         let late = now.saturating_sub(self.expires()?);
         if late > CLOCK_ALLOWANCE {
             return Err(Error::Expired { seconds: late.as_secs() });
         }
+
         let early = self.time("nbf")?.unwrap_or_default().saturating_sub(now);
         if early > CLOCK_ALLOWANCE { Err(Error::Early { seconds: early.as_secs() }) } else { Ok(()) }
     }
@@ -115,6 +122,7 @@ impl Claims {
         if settings.user_claim == "email" && is_unverified {
             return Err(Error::claim("email", "is not verified"));
         }
+
         let claimed = settings.roles_claim.as_ref().map(|pointer| self.roles(pointer)).transpose()?;
         let roles = claimed.iter().flatten().map(|role| settings.roles.name("role", role));
         Ok(Login {
@@ -131,6 +139,7 @@ impl Claims {
         if is_omitted || self.0.pointer(&format!("/_claim_names{pointer}")).is_some() {
             return Err(Error::claim(pointer, "only refers to another source"));
         }
+
         let Some(roles) = self.0.pointer(pointer).filter(|roles| !roles.is_null()) else {
             return Ok(BTreeSet::new());
         };

@@ -97,6 +97,7 @@ pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progres
     for channel in &channels {
         client.channel(channel).await?;
     }
+
     let channels = with_dead_letters(client, channels, limit).await?;
     let step =
         BackupStep { name, token: seed, channels, reads_back, group: GroupId::META, saved: Vec::new() };
@@ -119,8 +120,9 @@ async fn with_dead_letters(
     if channels.is_empty() {
         return Ok(channels);
     }
-    let (mut groups, mut existing) =
-        (client.call(typed::share_groups()).await?, client.call(typed::metadata(None)).await?.channels);
+
+    let mut groups = client.call(typed::share_groups()).await?;
+    let mut existing = client.call(typed::metadata(None)).await?.channels;
     existing.retain(|channel| channel.state != ChannelState::Deleting);
     while let Some(place) =
         groups.iter().position(|group| group.channels.iter().any(|name| channels.contains(name)))
@@ -154,13 +156,15 @@ async fn with_all_queues(
         }
         client.sleep(PAUSE).await;
     }
+
     let why = format!("a queue of share group {group} has had no leader for {} s", limit.as_secs());
     Err(OperationError::NotBackedUp { why, outcome: Outcome::Unknown })
 }
 
 /// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
 async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random: Rng) -> Result<BackupStep> {
-    let (mut attempts, mut unexplained) = (0, 0);
+    let mut attempts = 0;
+    let mut unexplained = 0;
     let mut before = asking.client.call(typed::cluster()).await?.groups;
     loop {
         let tokens = Barrier { positions: random.u64(..), ends: random.u64(..) };
@@ -185,7 +189,8 @@ async fn save_barrier(
     tokens: &Barrier<u64>,
 ) -> Result<Result<Entries, String>> {
     let client = asking.client;
-    let (groups, mut noted) = (client.call(typed::archive()).await?.groups, None);
+    let groups = client.call(typed::archive()).await?.groups;
+    let mut noted = None;
     if barrier::is_needed(client).await? {
         barrier::probe(client, &groups, asking.limit).await?;
         let began = client.now();
@@ -198,6 +203,7 @@ async fn save_barrier(
             }
         }
     }
+
     let channels = vec![NO_CHANNEL.to_owned()];
     let first = BackupStep { token: tokens.positions, channels, ..step.clone() };
     let positions = asking.save(&groups, &first).await?;
@@ -205,12 +211,14 @@ async fn save_barrier(
     if let Some(why) = new_group(client, &groups).await? {
         return Ok(Err(why));
     }
+
     step.token = tokens.ends;
     let saved = Barrier { positions, ends: asking.save(&groups, step).await? };
     let is_whole = match noted {
         Some(noted) => noted == saved,
         None => !barrier::is_needed(client).await?,
     };
+
     if is_whole {
         let mut saved = [saved.positions, saved.ends].concat();
         saved.sort_unstable();
@@ -221,6 +229,7 @@ async fn save_barrier(
     if let Some(why) = new_group(client, &groups).await? {
         return Ok(Err(why));
     }
+
     // This round has checked the older segments of all logs, and each upload reads its segment back.
     step.reads_back = false;
     Ok(Err("a leader has changed, a trim has removed records, or an upgrade has ended".to_owned()))
@@ -261,6 +270,7 @@ impl Asking<'_> {
         self.note_progress();
         // The last unit is the meta group.
         self.progress.start(wide(groups.len() + 1));
+
         let save = |group| async move {
             let BackupProgress::Saved { term, index } =
                 self.until_done(BackupStep { group, ..step.clone() }).await?
@@ -274,7 +284,8 @@ impl Asking<'_> {
 
     /// Repeats a step until it has ended well.
     async fn until_done(&self, step: BackupStep) -> Result<BackupProgress> {
-        let (mut verified, mut cause) = (0, "no leader has answered".to_owned());
+        let mut verified = 0;
+        let mut cause = "no leader has answered".to_owned();
         loop {
             let left = self.progressed().saturating_add(self.limit).saturating_sub(self.client.now());
             if left.is_zero() {

@@ -100,6 +100,7 @@ impl AdminClient {
         if info.partitions.iter().any(|found| found.log == log) {
             return Ok(log);
         }
+
         let partitions = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX);
         Err(OperationError::UnknownPartition { channel: channel.to_owned(), log, partitions })
     }

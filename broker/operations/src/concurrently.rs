@@ -12,14 +12,17 @@ pub async fn each<I, T, E, F: Future<Output = Result<T, E>>>(
     width: usize,
     work: impl Fn(I) -> F,
 ) -> Result<Vec<T>, E> {
-    let (mut waiting, mut running) = (items.into_iter(), FuturesUnordered::new());
+    let mut waiting = items.into_iter();
+    let mut running = FuturesUnordered::new();
     let mut results: Vec<Option<T>> = Vec::new();
     loop {
         for item in waiting.by_ref().take(width.saturating_sub(running.len())) {
-            let (place, result) = (results.len(), Box::pin(work(item)));
+            let place = results.len();
+            let result = Box::pin(work(item));
             results.push(None);
             running.push(async move { (place, result.await) });
         }
+
         let Some((place, result)) = running.next().await else {
             return Ok(results.into_iter().flatten().collect());
         };

@@ -105,10 +105,12 @@ impl History {
     /// # Errors
     /// No log has so many offsets without records, or they lie before the last batch.
     pub(crate) fn gap(&mut self, end: Offset, chain: Option<Chain>) -> Result<Vec<Step>, String> {
-        let (mut count, mut steps) = (end.get().saturating_sub(self.end.get()), Vec::new());
+        let mut count = end.get().saturating_sub(self.end.get());
+        let mut steps = Vec::new();
         if !(1..=GAP_MAX).contains(&count) {
             return Err(format!("{count} offsets without records at offset {}", self.end));
         }
+
         while count > 0 {
             let part = count.min(BATCH_OFFSETS_MAX);
             count -= part;
@@ -149,6 +151,7 @@ pub(crate) async fn copy_batches<T: Send + 'static>(
         }
         Ok::<_, OperationError>(last)
     };
+
     // A failed copy drops the receiver, so the thread ends too.
     let last = copy.await;
     let read = reading.await.map_err(|_| OperationError::NoResult)?;
@@ -161,6 +164,7 @@ impl Target {
         if let Some(step) = steps.iter().find(|step| step.base < resumed_at && step.end >= resumed_at) {
             self.check_resumed(step, resumed_at).await?;
         }
+
         let known = steps.partition_point(|step| step.end <= resumed_at);
         copy_all(self, steps.get(known..).unwrap_or_default()).await
     }
@@ -170,6 +174,7 @@ impl Target {
         if step.end == resumed_at {
             return self.prove(step.end, step.chain, Of::Leader).await.map(|_| ());
         }
+
         let why = format!("it ends within the batch {}..{} of the source", step.base, step.end);
         Err(OperationError::SourceMismatch { log: self.log, offset: resumed_at, why })
     }
@@ -177,7 +182,8 @@ impl Target {
 
 /// Copies consecutive batches. After a failure, continues at the end of the log.
 async fn copy_all(target: &Target, steps: &[Step]) -> Result<()> {
-    let (mut left, mut tries) = (steps, 0);
+    let mut left = steps;
+    let mut tries = 0;
     while !left.is_empty() {
         let failure = match Box::pin(target.prepared(left)).await {
             Err(OperationError::Request(error)) => Some(error),
@@ -187,6 +193,7 @@ async fn copy_all(target: &Target, steps: &[Step]) -> Result<()> {
         let end = target.end().await?;
         let done = left.iter().take_while(|step| step.end <= end).count();
         tries = if done > 0 { 0 } else { tries + 1 };
+
         let is_final = error.refusal().is_some() && done == 0 && tries > 2;
         if is_final || tries > TRIES_MAX {
             return Err(error.into());
@@ -207,6 +214,7 @@ async fn send_all(target: &Target, steps: &[Step]) -> Option<RequestError> {
         let copied = target.client.call_leader(&target.channel, target.log, request);
         Box::pin(copied.map_ok(drop))
     };
+
     let mut copies: Vec<Copy<'_>> = steps.iter().map(copy).collect();
     let mut first = None;
     // The first poll of a copy sends it, so they are sent in this order.

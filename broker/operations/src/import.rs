@@ -120,16 +120,20 @@ pub async fn run(
     if choices.unproven.is_none() {
         source.refuse_unproven(&begins)?;
     }
+
     let keys = SourceKeys::new(&source.keys(generation)?, client.call(typed::master_keys()).await?.as_ref())?;
     let catalogue = source.catalogue.as_ref();
     let template =
         Template::new(channel.clone(), catalogue, generation).writable().for_cluster(client).await?;
     let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
     copy::create(client, &template, at).await?;
+
     let bytes =
         begins.iter().filter_map(|begin| begin.stretches.first()).flat_map(|first| &first.files.segments);
     progress.start(bytes.map(|segment| segment.len).sum());
-    let (mut partitions, mut logs) = (Vec::new(), BTreeMap::new());
+
+    let mut partitions = Vec::new();
+    let mut logs = BTreeMap::new();
     for begin in begins {
         let log = client.log(&channel, begin.log.partition).await?;
         let target = Target {
@@ -139,7 +143,9 @@ pub async fn run(
             is_restore: false,
             keys: keys.clone(),
         };
-        let (from, start) = (begin.log, source.start(begin.log).unwrap_or_default().max(begin.offset));
+
+        let from = begin.log;
+        let start = source.start(begin.log).unwrap_or_default().max(begin.offset);
         let compacted =
             begin.stretches.iter().map(|stretch| stretch.files.compacted_to_max(source.storage.as_ref()));
         let compacted_to = compacted.max().unwrap_or_default();
@@ -147,10 +153,13 @@ pub async fn run(
             copy_log(&target, &source.storage, begin, choices, progress).await?;
         let (compared, chain) = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
+
         client.call_leader(&channel, log, typed::trim(log, start)).await?;
         all.skipped.extend(contents.skipped);
         all.aborted += contents.aborted;
-        let (offsets, lost) = (start..copied.end, all.lost_in(from));
+
+        let offsets = start..copied.end;
+        let lost = all.lost_in(from);
         logs.insert(from, Copied { channel: channel.clone(), log, offsets, lost, compacted_to });
         partitions.push(ImportedLog {
             partition: log.partition.get(),
@@ -163,6 +172,7 @@ pub async fn run(
             compared,
         });
     }
+
     progress.finish();
     let positions =
         copy::set_positions(client, catalogue, &source.positions, &logs, &[], Scope::default()).await?;
@@ -186,7 +196,8 @@ async fn copy_log(
     choices: Choices,
     progress: &dyn Progress,
 ) -> Result<(Offset, History, Contents)> {
-    let (begin, resumed_at) = (History { end: offset, chain }, target.end().await?);
+    let begin = History { end: offset, chain };
+    let resumed_at = target.end().await?;
     let other = |why: String| OperationError::SourceMismatch { log: target.log, offset: resumed_at, why };
     if resumed_at < offset {
         let why = format!(
@@ -194,15 +205,19 @@ async fn copy_log(
         );
         return Err(other(why));
     }
-    let (mut last, mut contents) = (begin, Contents::default());
+
+    let mut last = begin;
+    let mut contents = Contents::default();
     if !stretches.is_empty() {
         let storage = Arc::clone(storage);
         let read =
             move |steps| read_all(storage.as_ref(), &stretches, begin, is_broken, known_end, choices, steps);
         let (copied, found) =
             copy::copy_batches(target, resumed_at, |bytes| progress.advance(bytes), read).await?;
-        (last, contents) = (copied.unwrap_or(begin), found);
+        last = copied.unwrap_or(begin);
+        contents = found;
     }
+
     if last.end < resumed_at {
         return Err(other(format!("the source {log} ends at {}", last.end)));
     }

@@ -106,7 +106,9 @@ async fn repeat<T: Clone>(
     progress: &dyn Progress,
 ) -> Result<T> {
     let outlasts_failures = matches!(request.request(), Request::Keys(KeyRequest::Finish { .. }));
-    let (mut asked, mut fewest, mut advanced) = (None, None::<u64>, client.now());
+    let mut asked = None;
+    let mut fewest = None::<u64>;
+    let mut advanced = client.now();
     loop {
         let answer = match asked.take() {
             Some(node) => client.call_node(node, request.clone()).await,
@@ -128,6 +130,7 @@ async fn repeat<T: Clone>(
             Err(error) if error.refusal().is_none() && outlasts_failures => error.message,
             Err(error) => return Err(error.into()),
         };
+
         if client.now().saturating_sub(advanced) >= stalled_max {
             return Err(OperationError::KeysUnchecked { why });
         }

@@ -162,14 +162,17 @@ async fn ask<T>(
         progress.advance(1);
         Ok::<_, Infallible>(((log, node), answer))
     };
+
     let mut by_node: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
     for (log, node, request) in questions {
         by_node.entry(node).or_default().push((log, node, request));
     }
+
     let mut nodes = Vec::new();
     for questions in by_node.into_values() {
         nodes.push(each(questions, limits.open_per_node, ask_one));
     }
+
     let answers = join_all(nodes).await;
     progress.finish();
     answers.into_iter().flatten().flatten().collect()

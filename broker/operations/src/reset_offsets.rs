@@ -100,6 +100,7 @@ async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
             committed: committed.collect(),
         });
     }
+
     // The list comes first, so that a new consumer group needs no coordinator of share groups.
     let is_listed = client.call(typed::share_groups()).await?.iter().any(|group| group.name == name);
     let found = if is_listed { client.call(typed::share_group(name)).await? } else { None };
@@ -146,6 +147,7 @@ pub async fn plan(client: &AdminClient, name: &str, reset: Reset, at_once: usize
             committed.keys().filter_map(|log| Some((names.get(&log.generation)?.clone(), *log))).collect()
         }
     };
+
     chosen.sort();
     let planned = |(channel, log): (String, LogId)| {
         let committed = committed.get(&log).copied().flatten();
@@ -184,7 +186,8 @@ pub async fn apply(
     for part in
         offsets.chunks(if kind == Kind::Share { QUEUES_PER_REQUEST_MAX } else { OFFSETS_PER_REQUEST_MAX })
     {
-        let (name, offsets) = (name.to_owned(), part.to_vec());
+        let name = name.to_owned();
+        let offsets = part.to_vec();
         let request = match kind {
             Kind::Consumer => Request::Consumers(ConsumerRequest::SetOffsets { name, offsets }),
             Kind::Share => Request::Queues(QueueRequest::Reset { group: name, starts: offsets }),
@@ -234,7 +237,8 @@ mod tests {
     }
 
     fn client() -> AdminClient {
-        let (executor, clock) = (TokioExecutor::current(), SystemClock::default());
+        let executor = TokioExecutor::current();
+        let clock = SystemClock::default();
         AdminClient::new(Arc::new(WithoutCoordinators), Arc::new(executor), Arc::new(clock))
     }
 

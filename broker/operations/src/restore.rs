@@ -127,16 +127,20 @@ pub async fn run(
         ),
         false => None,
     };
+
     let mut saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
     if wanted.is_all() {
         restored.missing.extend(source.stale_groups());
     }
+
     let passwords =
         Box::pin(source.find_keys(client, &mut saved, wanted.is_all(), archive.id() == own, &mut restored))
             .await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
     let scope = Scope { is_all: wanted.is_all() && !is_partial, is_own: archive.id() == own };
-    let (mut quotas, mut defaults) = (None, None);
+    let mut quotas = None;
+    let mut defaults = None;
+
     if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| scope.is_all) {
         if scope.is_own {
             // Removed users and withdrawn permissions would return.
@@ -153,6 +157,7 @@ pub async fn run(
             quotas = Some(catalogue.quotas());
         }
     }
+
     let segments = saved.iter().flat_map(|channel| &channel.logs).map(|log| log.segments.len()).sum();
     progress.start(wide(segments));
     let copier = Arc::new(Copier {
@@ -163,6 +168,7 @@ pub async fn run(
         scratch,
         progress,
     });
+
     let proven = copy_channels(&copier, saved, &mut restored).await?;
     copier.progress.finish();
     let newest = restored.partitions.iter().filter(|log| log.wants_newest);
@@ -170,18 +176,22 @@ pub async fn run(
     if wanted.is_all() && until.is_none() {
         groups.extend(source.all_groups());
     }
+
     restored.missing.extend(source.unarchived_time(&groups, lost_at, began));
     if let Some(defaults) = defaults {
         restored.missing.extend(defaults.finish(&proven).await?);
     }
+
     let logs: Copies = restored.partitions.iter().map(RestoredLog::position).collect();
-    let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
+    let catalogue = source.state.catalogue.as_ref();
+    let positions = &source.state.positions;
     let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
     restored.set_positions(copy::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
     Box::pin(mirrors::restore(client, &source.state, scope, &proven, &mut restored)).await?;
     if let Some(quotas) = quotas {
         restored.set_quotas(copy::restore_quotas(client, undo_removals, quotas).await?);
     }
+
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")
         .or(source.why_torn())
@@ -204,6 +214,7 @@ async fn copy_channels(
         in_the_way(copier.create(channel).await).map(|created| (name, created))
     };
     let mut partitions: Vec<Partition> = Vec::new();
+
     for (name, created) in each(saved, AT_ONCE, create).await? {
         match created {
             Ok((created, differences)) => {
@@ -213,16 +224,19 @@ async fn copy_channels(
             Err(conflict) => restored.missing.push(format!("channel `{name}`: {conflict}")),
         }
     }
+
     let unproven = partitions.iter().filter(|partition| partition.is_unproven());
     let unproven: BTreeSet<String> = unproven.map(|partition| partition.target.channel.clone()).collect();
     // Partitions with records first. They show whether an earlier restore has created their channel.
     let (used, empty): (Vec<_>, Vec<_>) = partitions.into_iter().partition(Partition::has_records);
     let mut refused = BTreeSet::new();
+
     for mut some in [used, empty] {
         some.retain(|partition| !refused.contains(&partition.target.channel));
         // Each in a task of its own, because it takes a processor to verify a segment.
         let copy = |partition: Partition| async move {
-            let (name, own) = (partition.target.channel.clone(), Arc::clone(copier));
+            let name = partition.target.channel.clone();
+            let own = Arc::clone(copier);
             let copied =
                 copier.client.executor.start(async move { Box::pin(own.copy(&partition)).await }).await;
             in_the_way(copied.map_err(|_| OperationError::NoResult)?).map(|copied| (name, copied))
@@ -237,9 +251,11 @@ async fn copy_channels(
             }
         }
     }
+
     if copier.until.is_some() {
         restored.check_until();
     }
+
     let names = restored.partitions.iter().map(|log| log.channel.clone());
     Ok(names.filter(|name| !refused.contains(name) && !unproven.contains(name)).collect())
 }

@@ -139,6 +139,7 @@ impl Reader<'_> {
             if count < 0 {
                 zigzag(&mut self.rest)?;
             }
+
             for _ in 0..count.unsigned_abs() {
                 item(self)?;
             }

@@ -90,6 +90,7 @@ impl<R: Registry> Cache<R> {
         if lookups.failed >= FAILED_LOOKUPS_MAX || lookups.waited >= WAITED_MAX {
             return Err(SchemaError::NotAsked(id));
         }
+
         let loaded = registry::fetch(&self.registry, id).await.and_then(|sources| {
             let _turn = self.parsing.lock().unwrap_or_else(PoisonError::into_inner);
             let unusable = |reason: String| FetchError::Schema(SchemaError::Unusable(id, one_line(&reason)));
@@ -113,14 +114,17 @@ impl Known {
         if let Some((_, error)) = self.failures.get(&id).filter(|(expires, _)| now < *expires) {
             return Some(Err(error.clone()));
         }
+
         let (_, reason) = self.outage.as_ref().filter(|(expires, _)| now < *expires)?;
         Some(Err(SchemaError::Unavailable(id, reason.clone())))
     }
 
     fn add_schema(&mut self, id: SchemaId, schema: Schema, bytes: usize, now: Duration) -> Arc<Schema> {
-        let (schema, expires) = (Arc::new(schema), now.saturating_add(SCHEMA_AGE_MAX));
+        let schema = Arc::new(schema);
+        let expires = now.saturating_add(SCHEMA_AGE_MAX);
         self.schemas
             .put(id, Cached { schema: Arc::clone(&schema), bytes: bytes.max(CACHED_BYTES_MIN), expires });
+
         let mut bytes: usize = self.schemas.iter().map(|(_, cached)| cached.bytes).sum();
         while bytes > CACHE_BYTES_MAX
             && let Some((_, evicted)) = self.schemas.pop_lru()
@@ -139,10 +143,12 @@ impl Known {
             }
             FetchError::Schema(error) => error,
         };
+
         if !matches!(error, SchemaError::Unavailable(..)) {
             // The id no longer stands for the expired schema.
             self.schemas.pop(&id);
         }
+
         self.failures.put(id, (expires, error.clone()));
         if self.failures.len() > FAILURES_MAX {
             self.failures.pop_lru();

@@ -108,7 +108,8 @@ impl io::Write for Json {
 pub(crate) fn decode(payload: &[u8]) -> Result<String, DecodeError> {
     serde_json::from_slice::<IgnoredAny>(payload)
         .map_err(|error| mismatch(format_args!("no JSON: {error}")))?;
-    let (mut json, mut rest) = (Json::for_payload(payload), payload);
+    let mut json = Json::for_payload(payload);
+    let mut rest = payload;
     while let Some(&byte) = rest.first() {
         let mut used = 1;
         match byte {

@@ -25,8 +25,8 @@ pub(crate) struct JsonSchema {
 impl JsonSchema {
     /// Has no file if the text exceeds a limit. JSON is readable without its schema.
     pub(crate) fn sources(text: String) -> Sources {
-        let (values, mut sources) =
-            (values_in(&text), Sources { format: Format::Json, files: Vec::new(), bytes: 0 });
+        let values = values_in(&text);
+        let mut sources = Sources { format: Format::Json, files: Vec::new(), bytes: 0 };
         if text.len() <= SCHEMA_BYTES_MAX && values <= CHECKED_VALUES_MAX {
             sources.bytes = text.len() + values * VALUE_BYTES;
             sources.files.push(Source { name: String::new(), text });
@@ -114,10 +114,12 @@ impl<'a> Check<'a> {
         if self.is_spent(reference) || self.depth == CHECK_DEPTH_MAX || is_nullable {
             return Ok(());
         }
+
         let Value::Object(rules) = schema else {
             return require(schema.as_bool() != Some(false), "", schema);
         };
         self.depth += 1;
+
         let checked = match reference {
             // Up to draft 7, the keywords beside it do not count.
             Some(reference) => self.resolve(reference).map_or(Ok(()), |schema| self.value(schema, value)),
@@ -142,6 +144,7 @@ impl<'a> Check<'a> {
         if self.is_spent(None) {
             return Ok(());
         }
+
         let holds = match (keyword, rule, value) {
             ("type", Value::Array(names), _) => {
                 names.iter().any(|name| self.is_spent(None) || has_type(value, name))

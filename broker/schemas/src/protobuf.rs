@@ -69,6 +69,7 @@ impl Protobuf {
                 (Err(error), _) => return Err(error),
             }
         }
+
         found
             .ok_or_else(|| mismatch(first_reason.as_deref().unwrap_or("its message indexes name no message")))
     }
@@ -76,11 +77,13 @@ impl Protobuf {
     fn candidates<'a>(&self, framed: Framed<'a>) -> Result<Vec<(&MessageDescriptor, &'a [u8])>, DecodeError> {
         let mut rest = framed.indexes.unwrap_or(framed.payload);
         let may_lack_indexes = rest.first().is_none_or(|byte| framed.indexes.is_none() && *byte >= TAG_MIN);
-        let (mut scopes, mut named) = (vec![&self.file], Vec::new());
+        let mut scopes = vec![&self.file];
+        let mut named = Vec::new();
         for index in indexes(&mut rest).unwrap_or_default() {
             named = limited(scopes.iter().flat_map(|scope| scope.at(index)))?;
             scopes = named.iter().map(|(_, scope)| scope).collect();
         }
+
         let payload = if framed.indexes.is_some() { framed.payload } else { rest };
         let unnamed =
             self.file.messages.iter().take_while(|_| may_lack_indexes).map(|(of, _)| (of, framed.payload));

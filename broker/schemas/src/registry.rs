@@ -96,6 +96,7 @@ pub(crate) async fn fetch(registry: &impl Registry, id: SchemaId) -> Result<Sour
     let answer = registry.get(&path, LOOKUP_TIME_MAX).await;
     let answer = answer.map_err(|reason| FetchError::Outage(one_line(&reason)))?;
     let root = parse(id, &answer).and_then(|root| root.ok_or(SchemaError::Unknown(id)));
+
     with_references(registry, id, root.map_err(FetchError::Schema)?, deadline)
         .await
         .map_err(FetchError::Schema)
@@ -114,8 +115,10 @@ async fn with_references(
         Some("JSON") => return Ok(JsonSchema::sources(root.schema)),
         Some(other) => return Err(unusable(format!("its type is {other}, not AVRO, PROTOBUF or JSON"))),
     };
+
     let mut sources = Sources { format, files: Vec::new(), bytes: root.schema.len() };
-    let (mut open, mut fetched) = (vec![(String::new(), root)], Vec::<Reference>::new());
+    let mut open = vec![(String::new(), root)];
+    let mut fetched = Vec::<Reference>::new();
     while let Some((name, mut file)) = open.pop() {
         at_most(sources.bytes, SCHEMA_BYTES_MAX, "bytes").map_err(unusable)?;
         let Some(reference) = file.references.as_mut().and_then(Vec::pop) else {
@@ -123,10 +126,12 @@ async fn with_references(
             continue;
         };
         open.push((name, file));
+
         let name = reference.name.clone();
         if open.iter().any(|(other, _)| *other == name) {
             return Err(unusable(format!("its reference `{name}` refers to itself")));
         }
+
         match fetched.iter().find(|known| known.name == name) {
             // Avro has no field numbers, so the wrong version could give wrong values without an error.
             Some(known) if *known != reference && format == Format::Avro => {
@@ -135,6 +140,7 @@ async fn with_references(
             Some(_) => continue,
             None => at_most(fetched.len() + 1, REFERENCES_MAX, "references").map_err(unusable)?,
         }
+
         let path = reference.path();
         let answer = registry.get(&path, deadline.saturating_sub(registry.now())).await;
         let answer =
@@ -160,6 +166,7 @@ fn parse(id: SchemaId, answer: &Answer) -> Result<Option<Registered>, SchemaErro
         }
         status => return Err(unavailable(format!("it answers with status {status}"))),
     }
+
     let file: Registered = serde_json::from_slice(&answer.body)
         .map_err(|_| unavailable("its answer is not JSON with the field `schema`".to_owned()))?;
     for (count, Reference { name, subject, .. }) in (1..).zip(file.references.iter().flatten()) {

@@ -123,6 +123,7 @@ fn readers_of(record: &Value) -> Vec<Reader> {
     let of_karapace = of_karapace.map(|(_, id)| answer(&format!("/schemas/ids/{id}")));
     let mut of_file =
         of_karapace.clone().unwrap_or(json!({"schemaType": file.contains(".proto").then_some("PROTOBUF")}));
+
     of_file["schema"] = testdata(file).into();
     let path = match hex(&record["headers_hex"]["__value_schema_id"]) {
         Some(header) => format!("/schemas/guids/{}", apache_avro::Uuid::from_slice(&header[1..17]).unwrap()),
@@ -143,8 +144,8 @@ fn the_records_of_real_serializers_have_the_values_that_their_writers_got() {
     let records = lines("records.jsonl");
     assert_eq!(records.len(), 17);
     for record in records {
-        let (bytes, header) =
-            (hex(&record["value_hex"]).unwrap(), hex(&record["headers_hex"]["__value_schema_id"]));
+        let bytes = hex(&record["value_hex"]).unwrap();
+        let header = hex(&record["headers_hex"]["__value_schema_id"]);
         for reader in readers_of(&record) {
             let decoded = reader.decode(&bytes, header.as_deref(), &mut Lookups::default());
             let decoded = decoded.unwrap_or_else(|error| panic!("{}: {error}", record["name"])).unwrap();
@@ -159,8 +160,8 @@ fn the_records_of_real_serializers_have_the_values_that_their_writers_got() {
 #[test]
 fn a_damaged_record_gives_valid_json_or_an_error() {
     for record in lines("records.jsonl") {
-        let (bytes, header) =
-            (hex(&record["value_hex"]).unwrap(), hex(&record["headers_hex"]["__value_schema_id"]));
+        let bytes = hex(&record["value_hex"]).unwrap();
+        let header = hex(&record["headers_hex"]["__value_schema_id"]);
         let reader = readers_of(&record).remove(0);
         for bit in 0..8 * bytes.len() {
             let mut flipped = bytes.clone();
@@ -177,7 +178,8 @@ fn a_damaged_record_gives_valid_json_or_an_error() {
 
 #[test]
 fn text_and_small_integers_name_no_schema_and_a_header_must_be_valid() {
-    let (reader, page) = (Reader::of("JSON", "{}"), &mut Lookups::default());
+    let reader = Reader::of("JSON", "{}");
+    let page = &mut Lookups::default();
     for bytes in [&b""[..], b"some text", &7_u32.to_be_bytes(), &7_u64.to_be_bytes(), &[0, 200, 0, 0, 1]] {
         assert_eq!(reader.decode(bytes, None, page), Ok(None));
     }

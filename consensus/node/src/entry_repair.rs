@@ -97,7 +97,8 @@ impl Gap {
         let highest = self.after.unwrap_or(Term(own.term));
         let lowest = if self.reference.is_some() { highest } else { self.before };
         if let Some(copy) = answer.entries.iter().find(|copy| copy.index == self.index) {
-            let (fits, is_committed) = ((lowest..=highest).contains(&copy.term), self.index <= answer.commit);
+            let fits = (lowest..=highest).contains(&copy.term);
+            let is_committed = self.index <= answer.commit;
             let has_the_term = copy.term == highest && (self.after.is_some() || lowest == highest);
             let is_committed_on_both = fits && is_committed && self.index.get() <= own.commit;
             if has_the_term || is_committed_on_both || seeded!(RepairByIndexAlone) {
@@ -107,6 +108,7 @@ impl Gap {
                 return Finding::NeverCommitted;
             }
         }
+
         let (index, term) = answer.newest_committed;
         if index <= self.index && term > highest { Finding::NeverCommitted } else { Finding::Nothing }
     }
@@ -134,8 +136,12 @@ impl DamagedLog {
         start: &ReplicaStart,
         last: RaftIndex,
     ) -> Result<Option<Self>, RaftLogError> {
-        let (group, applied) = (start.group, start.checkpoint.applied);
-        let (mut gaps, mut first, mut bytes, mut term) = (Vec::<Gap>::new(), None, 0_u64, applied.term);
+        let group = start.group;
+        let applied = start.checkpoint.applied;
+        let mut gaps = Vec::<Gap>::new();
+        let mut first = None;
+        let mut bytes = 0_u64;
+        let mut term = applied.term;
         let mut refusal = None;
         let mut readable = |read: Result<Vec<Entry>, RaftLogError>| match intact(read) {
             Err(error @ RaftLogError::Io { .. }) => {
@@ -144,16 +150,19 @@ impl DamagedLog {
             }
             found => found,
         };
+
         for index in (next(applied.index).get()..=last.get()).map(RaftIndex) {
             let stored = readable(raft_log.stored_entries(group, index, next(index), 0))?;
             let reference = stored.as_ref().filter(|entry| is_reference(entry)).map(SentEntry::of);
-            let (before, after) = (term, stored.as_ref().map(|entry| Term(entry.term)));
+            let before = term;
+            let after = stored.as_ref().map(|entry| Term(entry.term));
             if let Some(known) = after {
                 term = known;
                 for gap in gaps.iter_mut().rev().take_while(|gap| gap.after.is_none()) {
                     gap.after = after;
                 }
             }
+
             let whole = match reference {
                 Some(_) => readable(raft_log.entries(group, index, next(index), 0))?,
                 None => stored,
@@ -161,12 +170,14 @@ impl DamagedLog {
             if reference.is_some() || whole.is_none() {
                 first = first.or(Some(index));
             }
+
             match whole {
                 None => gaps.push(Gap { index, before, after, reference, finding: Finding::Nothing }),
                 Some(entry) if first.is_some() => bytes = bytes.saturating_add(wide(entry.data.len())),
                 Some(_) => {}
             }
         }
+
         let is_end_damaged = gaps.last().is_some_and(|gap| gap.after.is_none());
         let term = if is_end_damaged { Term(start.log.hard_state.term) } else { term };
         let is_repairable = bytes <= STORED_BYTES_MAX && may_run(start, EntryId { index: last, term });
@@ -227,7 +238,8 @@ impl DamagedLog {
 
     /// Takes the answer to a [request](Self::request). Returns whether fewer entries are missing now.
     pub(crate) fn take(&mut self, answer: &Copies) -> bool {
-        let (start, missing) = (&self.start, self.missing().count());
+        let start = &self.start;
+        let missing = self.missing().count();
         for gap in self.gaps.iter_mut().filter(|gap| gap.finding == Finding::Nothing).take(WANTED_MAX) {
             let finding = gap.judge(answer, &start.log.hard_state);
             // A start takes the log for lost if it ends before an entry that the checkpoint records as durable.
@@ -247,10 +259,13 @@ impl DamagedLog {
     /// # Errors
     /// An entry is still missing, or cannot be read any more.
     pub(crate) fn repaired(&self, raft_log: &dyn RaftLog) -> Result<GroupWrite, RaftLogError> {
-        let (group, end) = (self.start.group, self.end());
+        let group = self.start.group;
+        let end = self.end();
         // A write drops the entries after its own, so it needs one. If the checkpoint covers all that stay, it clears.
         let from = self.first.min(previous(end)).max(next(self.start.checkpoint.applied.index));
-        let (mut gaps, mut entries) = (self.gaps.iter().peekable(), Vec::new());
+        let mut gaps = self.gaps.iter().peekable();
+        let mut entries = Vec::new();
+
         for index in (from.get()..end.get()).map(RaftIndex) {
             if let Some(Gap { finding: Finding::Copy(copy), .. }) = gaps.next_if(|gap| gap.index == index) {
                 entries.push(copy.clone());
@@ -258,6 +273,7 @@ impl DamagedLog {
                 entries.extend(raft_log.entries(group, index, next(index), 0)?);
             }
         }
+
         let hard_state = Some(self.start.log.hard_state.clone());
         Ok(GroupWrite { clear: entries.is_empty(), entries, hard_state, ..GroupWrite::new(group) })
     }
@@ -286,6 +302,7 @@ pub(crate) fn closed_status(
     {
         return Ok(Some(halted(HaltReason::AwaitsRepair { group, index, message })));
     }
+
     let stays_closed = match start.log.check_readable_after(start.checkpoint.applied.index) {
         Ok(()) => damage.is_some_and(|(last, _)| has_references(raft_log, start, last)),
         Err(_) if start.log.has_given_up() => true,

@@ -53,7 +53,8 @@ use unused::UnusedChannels;
 
 /// Starts all tasks. They end with the node.
 pub(crate) fn start(node: &NodeHandle, config: &NodeConfig) {
-    let (scheduler, tuning) = (Scheduler::new(node.clone()), &config.tuning);
+    let scheduler = Scheduler::new(node.clone());
+    let tuning = &config.tuning;
     let archives = Archives::start(&scheduler, config.storage.clone(), config.data_dir.join(ARCHIVE_CACHE));
     let pause = tuning.retention_pause;
     scheduler.repeat("segment sizes", pause, SegmentSizes::new(scheduler.clone()));

@@ -207,11 +207,14 @@ mod tests {
 
     #[test]
     fn a_page_has_the_declared_names_and_texts_and_counters_that_are_still_zero() {
-        let (metrics, mut page, mut text) = (NodeMetrics::default(), Registry::default(), String::new());
+        let metrics = NodeMetrics::default();
+        let mut page = Registry::default();
+        let mut text = String::new();
         metrics.drills.inc();
         for us in [40, 60, 900, 7_000_000] {
             metrics.append_time.observe(Duration::from_micros(us));
         }
+
         metrics.publish(&mut page);
         prometheus_client::encoding::prometheus_text::encode(&mut text, &page).unwrap();
         for line in [

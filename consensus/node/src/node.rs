@@ -23,16 +23,19 @@ impl Node {
         let watchdog = Watchdog::new(Arc::clone(&config.clock));
         config.executor = watchdog.executor(config.executor);
         config.storage = Watchdog::storage(config.storage);
+
         let started = executor.start_blocking(async move {
             // A directory that rejoins gets its keys from the cluster, and the join checks the master keys.
             if !matches!(config.start, Start::Rejoin { given_up: GivenUp::Promises | GivenUp::Everything }) {
                 keys::check(config.storage.as_ref(), &config.data_dir, &config.encryption.master_keys)?;
             }
+
             let node = runtime::start(&config, watchdog)?;
             keys::start(&node);
             maintenance::start(&node, &config);
             Ok(node)
         });
+
         started.await.unwrap_or_else(|_| {
             let reason = "it panicked, or the process is stopping".to_owned();
             Err(StartError::Interrupted { reason })

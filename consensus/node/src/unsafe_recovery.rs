@@ -234,6 +234,7 @@ pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> 
     if state.unreadable.is_empty() {
         return recover_groups(storage, dir, &engine, state);
     }
+
     rebuild::restore(&engine, &state.catalogue, state.apply_version(), &state.unreadable, &state.skipped)?;
     let found =
         Loss { node: state.node, kept: state.skipped.clone(), by_files: state.by_files(), ..Loss::default() };
@@ -275,12 +276,14 @@ fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), Rec
     if groups.iter().any(|group| *group != GroupId::META) {
         parts.push("its raft log was lost, so the newest records and commits may be lost");
     }
+
     if !by_files.is_empty() {
         parts.push("checkpoints were rebuilt, without cursors and the offsets of consumer groups");
     }
     if !state.skipped.is_empty() {
         parts.push("transactions may be torn, and records that had not reached a segment are lost");
     }
+
     groups.extend(by_files);
     if !parts.is_empty() {
         unreported::add(engine, now, &state.catalogue, &groups, &parts.join("; "))?;
@@ -302,18 +305,22 @@ fn recover_groups(
         source,
     })?;
     let old_log = engine.raft_log_dir();
+
     if !storage.facts(&old_log).is_err_and(|error| is_gone(&error)) {
         engine.quarantine(&old_log, WHY)?;
     }
+
     // If they stayed, they would name replicas of this node that the raft log does not have.
     let unknown = state.checkpoints.keys().filter(|group| !state.knows(**group));
     for group in unknown.chain(&state.unusable) {
         engine.quarantine(&dir.join("checkpoints").join(group.to_string()), WHY)?;
     }
+
     if !loss.unknown_logs.is_empty() || listed.iter().any(|found| found.name == GATHERED) {
         let gathered = gather(storage.as_ref(), dir, &loss.unknown_logs)?;
         loss.moved_to = Some(engine.quarantine(&gathered, WHY)?.piece);
     }
+
     let raft_log = open_raft_log(storage, engine)?;
     state.write(engine, &raft_log, newest)?;
     // Until now, the votes file showed which groups were here, in case the recovery is repeated.
@@ -328,8 +335,8 @@ fn recover_groups(
 fn gather(storage: &dyn Storage, dir: &Path, logs: &[LogId]) -> Result<PathBuf, RecoverError> {
     let gathered = dir.join(GATHERED);
     for log in logs {
-        let (from, to) =
-            (dir.join("logs").join(log.to_string()), gathered.join("logs").join(log.to_string()));
+        let from = dir.join("logs").join(log.to_string());
+        let to = gathered.join("logs").join(log.to_string());
         let moved = create_dir_durably(storage, dir, parent(&to))
             .and_then(|()| crate::keys::copy_keys(storage, dir, &gathered, log.generation))
             .and_then(|()| move_to(storage, &from, &to))
@@ -394,12 +401,14 @@ fn open(
     let is_whole = intact.len() == state.checkpoints.len();
     let lacks_checkpoint =
         !state.unreadable.is_empty() || !rebuild::without_checkpoint(&engine, &raft_log)?.is_empty();
+
     // A recovery has noted its loss, and the node has not run since. So it may have rebuilt checkpoints.
     let has_begun = unreported::exists(&engine).map_err(|source| OpenError::Io {
         path: dir.to_path_buf(),
         action: "list",
         source,
     })?;
+
     if !intact.is_empty() && (!is_whole || lacks_checkpoint || has_begun) {
         // These entries may create such a group. A split among them also replaces an unreadable checkpoint of its child.
         match intact::keep(&engine, &raft_log, &intact) {
@@ -411,16 +420,20 @@ fn open(
         }
         state = State::read(&engine, &found.votes)?;
     }
+
     state.add_missing(&engine, &raft_log, &found.votes)?;
     if is_whole && state.unreadable.is_empty() && !(has_begun && state.relies_on_lost_state()?) {
         return Err(RecoverError::NothingLost { dir: dir.to_path_buf() });
     }
+
     intact::add_children(&engine, &raft_log, &found.votes, &state.checkpoints, &mut intact)?;
     let is_lost = |group| intact.iter().all(|known| known.group != group);
     state.salvage(&engine, Some(&raft_log), Reach::Alone, is_lost, |_, _| true)?;
+
     let mut continuing = BTreeSet::new();
     for (group, newest) in &state.unreadable {
-        let (vote, node) = (found.votes.get(group).copied(), state.node);
+        let vote = found.votes.get(group).copied();
+        let node = state.node;
         let replica = only_voter(&state.catalogue, *group, node);
         let Some(replica) = replica.filter(|_| !state.skipped.contains_key(group)) else { continue };
         if let Some(last) =
@@ -431,7 +444,9 @@ fn open(
             continuing.insert(*group);
         }
     }
-    (state.is_whole, state.continuing) = (is_whole, continuing);
+
+    state.is_whole = is_whole;
+    state.continuing = continuing;
     state.intact = intact.iter().map(|known| known.group).collect();
     Ok((engine, state))
 }

@@ -457,6 +457,7 @@ fn check_range(group: GroupId, span: Span, low: RaftIndex, high: RaftIndex) -> R
     if low < span.first {
         return Err(RaftLogError::Compacted { group, asked: low, first: span.first });
     }
+
     let end = RaftIndex(span.last.get().saturating_add(1));
     if high > end {
         return Err(RaftLogError::Missing { group, asked: RaftIndex(high.get().saturating_sub(1)), end });

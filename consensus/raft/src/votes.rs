@@ -155,9 +155,12 @@ impl Slot {
         if crc != checksum(position, from.left()) || rest.into_iter().any(|byte| *byte != 0) {
             return Err(MalformedField { field: "crc32c", problem: "does not match" });
         }
+
         from.only("format", FORMAT)?;
         from.only("reserved", 0_u16)?;
-        let (group, sequence, term) = (from.get("group")?, from.get("sequence")?, from.get("term")?);
+        let group = from.get("group")?;
+        let sequence = from.get("sequence")?;
+        let term = from.get("term")?;
         let vote = Some(from.get("vote")?).filter(|vote| *vote != ReplicaId::ZERO);
         let replica = from.get("replica")?;
         if replica == ReplicaId::ZERO {
@@ -225,6 +228,7 @@ impl Votes {
         let mut found = VotesFound::default();
         let mut votes = Self { path, file, pairs: BTreeMap::new(), next_pair: 0, fenced: false };
         let pair_bytes = usize::try_from(PAIR).unwrap_or(1024);
+
         for (number, bytes) in (0..).zip(bytes.chunks(pair_bytes)) {
             match read_pair(position_of(number), bytes) {
                 PairFound::Free => continue,
@@ -237,6 +241,7 @@ impl Votes {
             }
             votes.next_pair = number + 1;
         }
+
         let len = votes.file.len().map_err(votes.io("read the length of the votes file"))?;
         write_again(votes.file.as_ref(), 0..len).map_err(votes.io("write the votes again"))?;
         votes.file.sync().map_err(votes.io("sync the votes file"))?;
@@ -272,12 +277,14 @@ impl Votes {
         if self.fenced {
             return Err(self.io("write to a fenced votes file")(ErrorKind::Other.into()));
         }
+
         // Never write both slots of a pair before one sync: a crash could tear both.
         let last: BTreeMap<GroupId, Vote> = votes.iter().map(|vote| (vote.group, *vote)).collect();
         let mut changed = false;
         for vote in last.into_values() {
             changed |= self.put(vote)?;
         }
+
         if changed {
             self.fenced = true;
             self.file.sync().map_err(self.io("sync the votes file"))?;
@@ -298,6 +305,7 @@ impl Votes {
                 Pair { number: self.new_pair(vote.group)?, newest: Slot { sequence: 1, vote }, second: false }
             }
         };
+
         let written = self.write(&pair);
         // A write without space changes at most the older slot, and the next attempt writes that again.
         self.fenced = matches!(written, Err(VotesError::Io { .. }));
@@ -313,6 +321,7 @@ impl Votes {
         if number >= GROUPS_MAX {
             return Err(VotesError::TooManyGroups { path: self.path.clone(), group });
         }
+
         let end = position_of(number + 1);
         if self.file.len().map_err(self.io("read the length of the votes file"))? < end.get() {
             let grow = GROW_PAIRS * PAIR;
@@ -348,6 +357,7 @@ fn open_file(storage: &dyn Storage, path: &Path) -> io::Result<(Arc<dyn File>, V
     if len > GROUPS_MAX.saturating_add(GROW_PAIRS).saturating_mul(PAIR) {
         return Err(ErrorKind::FileTooLarge.into());
     }
+
     let mut bytes = vec![0; usize::try_from(len).map_err(|_| ErrorKind::FileTooLarge)?];
     read_without_bad_blocks(&file, &mut bytes)?;
     // Treat missing bytes as zeros, because growing the file fills them with zeros.

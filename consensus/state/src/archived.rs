@@ -101,13 +101,16 @@ impl ArchivedState {
         let unknown = |why: String| UnknownCheckpoint { group, why };
         let splits = splits_in(&checkpoint).into_iter().filter(|split| split.plan.child > group);
         self.splits.extend(splits.map(|split| (split.plan.child, (group, split))));
+
         let Checkpoint { mut logs, state, applied, .. } = checkpoint;
         if group == GroupId::META {
             self.catalogue = Some(Catalogue::decode(&state).map_err(|fault| unknown(fault.to_string()))?);
             return Ok(());
         }
+
         let positions = Positions::decode(&state).map_err(|fault| unknown(fault.to_string()))?;
-        let (own, mut outdated) = ((applied.index, group), BTreeSet::new());
+        let own = (applied.index, group);
+        let mut outdated = BTreeSet::new();
         logs.retain(|log| {
             let owner = self.owners.entry(log.log).or_insert(own);
             if owner.1 != group {
@@ -118,6 +121,7 @@ impl ArchivedState {
         });
         self.logs.extend(logs.iter().map(|log| (log.log, Extent::of(log.log, &log.state, Some(&positions)))));
         self.closed_ends.extend(&positions.closed_ends);
+
         let copies = positions
             .marks
             .iter()
@@ -127,12 +131,14 @@ impl ArchivedState {
             Some(first) => first.advance_logs(positions),
             None => self.add_first(group, positions),
         }
+
         for group in outdated {
             if let Some(positions) = self.groups.get(&group).and_then(|index| self.positions.get_mut(*index))
             {
                 positions.retain_logs(|log| self.owners.get(&log).is_some_and(|(_, owner)| *owner == group));
             }
         }
+
         let term = i32::try_from(applied.term.get()).unwrap_or(i32::MAX);
         for LogCheckpoint { log, config, mut state, .. } in logs {
             // A mirror continues with the epochs of its source, which are below those of this group.
@@ -302,6 +308,7 @@ pub fn is_wanted(catalogue: &Catalogue, channel: &Channel, wanted: &[String]) ->
     if !wanted.is_empty() {
         return wanted.contains(&channel.name);
     }
+
     let is_abandoned = || channel.groups.iter().any(|group| catalogue.is_group_abandoned(*group));
     !(is_audit_log(channel.generation) && is_abandoned())
 }

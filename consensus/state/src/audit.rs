@@ -122,6 +122,7 @@ impl Catalogue {
         if self.audit_log().is_some() {
             return Ok(());
         }
+
         // An unsafe recovery raises the counter. So the generation is new, even if the catalogue has forgotten an audit log.
         let by_counter = GENERATIONS_ABOVE.saturating_add(self.next_generation.get());
         let after_last = self.audit.as_ref().map_or(0, |outbox| outbox.generation.get().saturating_add(1));
@@ -133,6 +134,7 @@ impl Catalogue {
             replicas: None,
             segment_bytes: SEGMENT_BYTES,
         };
+
         let settings = Settings::from([(Setting::RetentionMs, RETENTION_MS)]);
         self.create_generation(generation, new, &ChannelStart::Continue, settings)?;
         match &mut self.audit {

@@ -155,13 +155,16 @@ impl CheckpointJob {
     /// # Errors
     /// Those of [`CheckpointJob::run`].
     pub fn run_with(self, make_space: impl FnOnce() -> bool) -> Result<CheckpointDone, ApplyError> {
-        let (group, at) = (self.checkpoint.group, self.checkpoint.applied.index);
+        let group = self.checkpoint.group;
+        let at = self.checkpoint.applied.index;
         contain(group, || {
             let checked = self.taken.check(&self.checkpoint.state);
             Ok(checked.map_err(|found| found.of(group, at))?)
         })?;
+
         let dirty: Vec<_> = self.syncs.into_iter().filter(|(_, sync)| !sync.is_empty()).collect();
-        let (mut make_space, failed) = (Some(make_space), |source| ApplyError::Checkpoint { group, source });
+        let mut make_space = Some(make_space);
+        let failed = |source| ApplyError::Checkpoint { group, source };
         let mut store = |checkpoint: &Checkpoint, syncs: &[(LogId, SyncJob)]| {
             let synced = self.engine.sync_logs(syncs);
             synced.map_err(|(log, source)| ApplyError::CannotSync { group, log, source })?;
@@ -173,12 +176,15 @@ impl CheckpointJob {
             }
             written.map_err(failed)
         };
+
         if seeded!(ParentBeforeChild) {
             store(&self.checkpoint, &dirty)?;
         }
+
         for child in &self.children {
             child.store_once(&mut store)?;
         }
+
         store(&self.checkpoint, &dirty)?;
         if let Taken::Logs { state, .. } = &self.taken {
             self.engine.remove_checkpoints_before(group, state.splits.last_index()).map_err(failed)?;
@@ -194,7 +200,8 @@ impl CheckpointJob {
 /// # Errors
 /// [`ApplyError::BadState`].
 pub fn keep_logs(mut checkpoint: Checkpoint, kept: impl Fn(LogId) -> bool) -> Result<Checkpoint, ApplyError> {
-    let (group, applied) = (checkpoint.group, checkpoint.applied);
+    let group = checkpoint.group;
+    let applied = checkpoint.applied;
     let bad_state = |what| ApplyError::BadState { group, applied, what };
     let mut state = DataState::decode(&checkpoint.state).map_err(bad_state)?;
     checkpoint.logs.retain(|log| kept(log.log));
@@ -249,6 +256,7 @@ impl Machines {
                 (logs, syncs, Taken::Logs { state: Box::new(machine.state()), cursors: machine.cursors })
             }
         };
+
         let checkpoint = Checkpoint {
             group,
             applied: state.applied,

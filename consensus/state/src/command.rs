@@ -331,6 +331,7 @@ pub fn try_encode(mut command: Command) -> Option<(Vec<u8>, Bytes)> {
         command.write_fields(&mut context);
         return Some((context.into_bytes(), batch));
     }
+
     let mut data = FieldWriter::new();
     command.write_fields(&mut data);
     Some((context.into_bytes(), data.into_valid_bytes()?.into()))
@@ -346,14 +347,19 @@ pub fn decode(group: GroupId, entry: &Entry) -> Result<Option<Command>, EntryErr
     if entry.get_entry_type() != EntryType::EntryNormal {
         return Ok(None);
     }
-    let (context, data) = (&entry.context, &entry.data);
+
+    let context = &entry.context;
+    let data = &entry.data;
     if context.is_empty() && data.is_empty() {
         return Ok(None);
     }
-    let (index, term) = (RaftIndex(entry.get_index()), Term(entry.get_term()));
+
+    let index = RaftIndex(entry.get_index());
+    let term = Term(entry.get_term());
     let malformed = |what| EntryError::Malformed { group, index, term, what };
     let mut head = FieldReader::new(context);
     let version = head.get("version").map_err(malformed)?;
+
     if version != ENTRY_VERSION {
         return Err(EntryError::UnknownVersion {
             group,
@@ -363,6 +369,7 @@ pub fn decode(group: GroupId, entry: &Entry) -> Result<Option<Command>, EntryErr
             expected: ENTRY_VERSION,
         });
     }
+
     let number = head.get("kind").map_err(malformed)?;
     let command = read_command(number, head, data).map_err(malformed)?;
     command.map(Some).ok_or(EntryError::UnknownKind { group, index, term, found: number })
@@ -383,6 +390,7 @@ fn read_command<'a>(
     if let Command::Bundle { appends, .. } = &command {
         bundle::check(appends, data)?;
     }
+
     let batch = command.batch_mut();
     debug_assert_eq!(has_batch, batch.is_some(), "kind {number}");
     if let Some(batch) = batch {
@@ -421,6 +429,7 @@ pub fn append_time(context: &[u8]) -> Option<TimestampMs> {
     if let Some(appends) = bundled_appends(context) {
         return appends.iter().map(|append| append.append_time).min();
     }
+
     let (_, mut fields) =
         kind_of(context).filter(|(kind, _)| WITH_BATCH.contains(kind) && *kind != BUNDLE)?;
     fields.get::<LogId>("log").and_then(|_| fields.get("append_time")).ok()

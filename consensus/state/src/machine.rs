@@ -128,6 +128,7 @@ impl Machines {
             closed_logs: BTreeMap::new(),
             known: versions::TEST_APPLY_VERSION,
         };
+
         for group in groups {
             machines.reopen(*group)?;
         }
@@ -188,6 +189,7 @@ impl Machines {
             if let Machine::Logs(logs) = &mut machine.machine {
                 logs.remove_missing(&closed)?;
             }
+
             self.closed_logs.remove(&group);
             self.groups.insert(group, machine);
             Ok(())
@@ -198,19 +200,25 @@ impl Machines {
         if seeded!(ApplyTwice) && checkpoint.applied.index > RaftIndex(1) {
             checkpoint.applied.index = RaftIndex(checkpoint.applied.index.get().saturating_sub(1));
         }
-        let (group, applied, found) = (checkpoint.group, checkpoint.applied, checkpoint.apply_version);
+
+        let group = checkpoint.group;
+        let applied = checkpoint.applied;
+        let found = checkpoint.apply_version;
         if found > self.known {
             return Err(ApplyError::UnknownApplyVersion { group, found, known: self.known });
         }
+
         let bad_state = |what| ApplyError::BadState { group, applied, what };
         let restored_from = CheckpointFacts::from(&checkpoint);
         let machine = if group == GroupId::META {
             self.catalogue = Arc::new(Catalogue::decode(&checkpoint.state).map_err(bad_state)?);
             Machine::Catalogue
         } else {
-            let (engine, readers) = (Arc::clone(&self.engine), self.readers.clone());
+            let engine = Arc::clone(&self.engine);
+            let readers = self.readers.clone();
             Machine::Logs(Box::new(DataMachine::restore(engine, readers, checkpoint)?))
         };
+
         self.readers.publish_version(group, found);
         Ok(GroupMachine {
             applied,
@@ -251,11 +259,13 @@ impl Machines {
     /// Applies committed entries in order and stops at the first error.
     pub fn apply(&mut self, task: ApplyTask) -> Applied {
         let ApplyTask { group, mut entries } = task;
-        let (mut outcomes, mut done) = (Vec::with_capacity(entries.len()), 0);
+        let mut outcomes = Vec::with_capacity(entries.len());
+        let mut done = 0;
         let stopped = contain(group, || self.apply_all(group, &entries, &mut done, &mut outcomes)).err();
         if let Some(error) = stopped.as_ref().filter(|error| !error.is_transient()) {
             self.stop(group, error);
         }
+
         let rest = entries.split_off(done.min(entries.len()));
         Applied { outcomes, applied: self.applied(group).unwrap_or_default(), stopped, rest }
     }
@@ -278,8 +288,10 @@ impl Machines {
                 outcomes.extend(outcome.map(|outcome| (first.token, outcome)));
             }
         }
+
         let Some(state) = self.groups.get(&group) else { return Ok(()) };
-        let (checkpointed, applied) = (state.checkpointed.index, state.applied.index);
+        let checkpointed = state.checkpointed.index;
+        let applied = state.applied.index;
         let checked = at_most(GroupInvariant::CheckpointIsApplied, checkpointed.get(), applied.get());
         Ok(checked.map_err(|found| found.of(group, applied))?)
     }
@@ -295,7 +307,8 @@ impl Machines {
         let state = self.groups.get_mut(&group).filter(|state| !state.has_stopped)?;
         let Machine::Logs(logs) = &mut state.machine else { return None };
         let log = command::plain_log(&entries.first()?.entry.context)?;
-        let (mut before, version) = (state.applied, state.apply_version);
+        let mut before = state.applied;
+        let version = state.apply_version;
         let appends = entries.iter().map_while(|committed| {
             let at = EntryId { index: committed.index, term: committed.term };
             let is_next = at.index.get() == before.index.get().saturating_add(1) && at.term >= before.term;
@@ -303,13 +316,16 @@ impl Machines {
             if !is_next || command::plain_log(&committed.entry.context) != Some(log) {
                 return None;
             }
+
             let command = command::decode(group, &committed.entry).ok()??;
             Append::of(at, command).filter(|append| append.owner.is_none() || version >= OWNERS_VERSION)
         });
+
         let appends: Vec<_> = appends.collect();
         if appends.is_empty() {
             return None;
         }
+
         let mut applied = Vec::with_capacity(appends.len());
         let expected = appends.len();
         let result = logs.append_all(log, appends, &mut applied);
@@ -320,6 +336,7 @@ impl Machines {
         if let Some(last) = entries.get(..count).and_then(<[_]>::last) {
             state.applied = EntryId { index: last.index, term: last.term };
         }
+
         outcomes.extend(entries.iter().map(|committed| committed.token).zip(applied));
         Some((count, result))
     }
@@ -329,10 +346,12 @@ impl Machines {
         if state.has_stopped {
             return Err(ApplyError::Stopped { group, at: state.applied.index });
         }
+
         let expected = RaftIndex(state.applied.index.get().saturating_add(1));
         if committed.index != expected || committed.term < state.applied.term {
             return Err(ApplyError::OutOfOrder { group, expected, found: committed.index });
         }
+
         let at = EntryId { index: committed.index, term: committed.term };
         if let Machine::Logs(logs) = &mut state.machine
             && at.term > state.applied.term
@@ -343,23 +362,28 @@ impl Machines {
             let voters = members.voters.len();
             check(voters > 0, GroupInvariant::HasVoter, 0, voters)
                 .map_err(|found| found.of(group, at.index))?;
-            (state.members, state.reconfigured) = (members.clone(), at.index);
+            state.members = members.clone();
+            state.reconfigured = at.index;
             state.applied = at;
             return Ok(None);
         }
+
         let command = command::decode(group, &committed.entry)?;
         if let Some(found) = command.as_ref().map(versions::needed).filter(|found| *found > self.known) {
             return Err(ApplyError::UnknownApplyVersion { group, found, known: self.known });
         }
+
         let outcome = match (command, &mut state.machine) {
             (None, Machine::Catalogue | Machine::Logs(_)) => None,
             (Some(Command::RaiseApplyVersion { version }), _) => {
-                (state.apply_version, state.reconfigured) = (state.apply_version.max(version), at.index);
+                state.apply_version = state.apply_version.max(version);
+                state.reconfigured = at.index;
                 self.readers.publish_version(group, state.apply_version);
                 Some(Outcome::ApplyVersionRaised { version: state.apply_version })
             }
             (Some(command), _) if state.apply_version < command.since() => {
-                let (current, needed) = (state.apply_version, command.since());
+                let current = state.apply_version;
+                let needed = command.since();
                 Some(Outcome::Refused(Refusal::ApplyVersionTooLow { group, current, needed }))
             }
             (Some(Command::Meta(command)), Machine::Catalogue) => {
@@ -399,6 +423,7 @@ impl Machines {
                 && state.members.voters.len() > 1
                 && state.checkpointed.index >= state.reconfigured
         };
+
         let Some(state) = self.groups.get_mut(group).filter(is_able) else { return Ok(0) };
         let next = state.applied.index.get().saturating_add(1);
         let unapplied =
@@ -481,6 +506,7 @@ impl Machines {
                 commands.push((*group, Command::RaiseApplyVersion { version: known }));
             }
         }
+
         commands.extend(leading.iter().filter_map(|group| self.step_of_split(*group)));
         let of_channels = channels::reconcile(&self.catalogue, self, leading).into_iter();
         commands.extend(of_channels.map(|(group, command)| (group, self.catalogue.with_modes(command))));

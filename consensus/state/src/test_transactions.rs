@@ -16,7 +16,8 @@ pub(crate) const fn run(id: i64, epoch: i16) -> ProducerEpoch {
 
 /// The permit for the transaction `number` of a producer in epoch 0.
 pub(crate) fn permit(producer: i64, number: u64) -> Permit {
-    let (id, producer) = (format!("id-{producer}"), run(producer, 0));
+    let id = format!("id-{producer}");
+    let producer = run(producer, 0);
     let transaction =
         Transaction { id, producer, coordinator: ELSEWHERE, number, timeout_ms: 60_000, opened: TIME };
     Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO }

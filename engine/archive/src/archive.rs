@@ -107,6 +107,7 @@ impl Archive {
         if neighbours.all(|(one, next)| one.end <= next.base) {
             return Ok(segments.last().map(|last| (last.end, last.chain_end)));
         }
+
         let mut newest = None;
         for last in histories(segments.to_vec()).iter().filter_map(|history| history.last()) {
             let appended = match self.manifest(last).await {
@@ -167,8 +168,9 @@ impl Archive {
         if current.frames.is_none() || current.compacted_to <= end {
             return Ok(current);
         }
-        let (stored, last) =
-            (self.objects.list(&self.names.pieces(segment)).await?, self.names.replaced(segment, end));
+
+        let stored = self.objects.list(&self.names.pieces(segment)).await?;
+        let last = self.names.replaced(segment, end);
         let found = stored.into_iter().rfind(|object| object.name.ends_with(".json") && object.name <= last);
         let Some(found) = found else { return Ok(current) };
         match self.manifest_in(found.name, segment).await {
@@ -190,10 +192,13 @@ impl Archive {
     pub async fn piece(&self, manifest: &Manifest, number: u32) -> Result<Bytes, ArchiveError> {
         let place = usize::try_from(number).ok();
         let Some(digest) = place.and_then(|place| manifest.pieces.get(place)) else {
-            let (object, found) = (self.names.manifest(&manifest.segment), manifest.pieces.len().to_string());
-            let (what, expected) = ("the number of its pieces", format!("more than {number}"));
+            let object = self.names.manifest(&manifest.segment);
+            let found = manifest.pieces.len().to_string();
+            let what = "the number of its pieces";
+            let expected = format!("more than {number}");
             return Err(ArchiveError::Damaged { object, what, expected, found });
         };
+
         let name = self.names.piece(&manifest.segment, number, *digest);
         let len = manifest.piece_len(number);
         let piece = self.objects.get(&name, len).await?;
@@ -303,7 +308,9 @@ pub(crate) fn same<T: PartialEq + ToString>(
     if expected == found {
         return Ok(());
     }
-    let (expected, found) = (expected.to_string(), found.to_string());
+
+    let expected = expected.to_string();
+    let found = found.to_string();
     Err(ArchiveError::Damaged { object: object.to_owned(), what, expected, found })
 }
 
@@ -375,22 +382,26 @@ impl Archive {
         F: Future<Output = io::Result<Bytes>> + Send,
     {
         let archived = ArchivedSegment::from(segment);
-        let (log, base) = (segment.log, segment.base);
+        let log = segment.log;
+        let base = segment.base;
         let unreadable = |source| ArchiveError::Unreadable { log, base, source: Arc::new(source) };
         let unfit = |fault| ArchiveError::Unfit { log, base, fault };
         let stored = self.objects.list(&self.names.pieces(&archived)).await?;
         let mut check = CopyCheck::new(self.cluster(), *segment);
         let mut pieces = Vec::new();
         let mut at = 0_u64;
+
         for number in 0.. {
             let end = at.saturating_add(PIECE_BYTES).min(segment.len);
             if at >= end {
                 break;
             }
+
             let piece = read(at..end).await.map_err(unreadable)?;
             if wide(piece.len()) != end.saturating_sub(at) {
                 return Err(unreadable(io::ErrorKind::UnexpectedEof.into()));
             }
+
             check.take(&piece).map_err(unfit)?;
             let digest = Digest::of(&piece);
             let name = self.names.piece(&archived, number, digest);
@@ -398,9 +409,11 @@ impl Archive {
             if !is_stored || !self.has(&name, &piece).await? {
                 self.store(&name, &piece).await?;
             }
+
             pieces.push(digest);
             at = end;
         }
+
         let times = check.finish().map_err(unfit)?;
         Ok(Manifest::new(segment, times, pieces))
     }

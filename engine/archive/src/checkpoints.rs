@@ -42,13 +42,15 @@ impl Archive {
         at: EntryId,
         bytes: Bytes,
     ) -> Result<(), ArchiveError> {
-        let (EntryId { index, term }, digest) = (at, Digest::of(&bytes).half());
+        let EntryId { index, term } = at;
+        let digest = Digest::of(&bytes).half();
         let name =
             self.names.checkpoint(&StoredCheckpoint { group, term, index, backup: backup.cloned(), digest });
         let len = wide(bytes.len());
         if len > CHECKPOINT_BYTES_MAX {
             return Err(ObjectError::TooLong { object: name, len, bytes_max: CHECKPOINT_BYTES_MAX }.into());
         }
+
         self.store(&name, &bytes).await?;
         if backup.is_none() {
             let stored = self.checkpoints_in(&self.names.group(group)).await?;

@@ -57,6 +57,7 @@ impl FromStr for Digest {
         if text.len() != 64 || !text.bytes().all(digits) {
             return Err(invalid());
         }
+
         let mut bytes = [0; 32];
         for (place, byte) in bytes.iter_mut().enumerate() {
             let digits = text.get(2 * place..2 * place + 2).ok_or_else(invalid)?;

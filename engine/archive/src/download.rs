@@ -72,7 +72,8 @@ async fn copy(
     remove(storage, path)?;
     let write = async {
         let file = storage.open(path, OpenMode::CreateNew).map_err(failed(path, "create"))?;
-        let (mut at, mut is_whole) = (0, true);
+        let mut at = 0;
+        let mut is_whole = true;
         for (number, _) in (0..).zip(&manifest.pieces) {
             let piece = match archive.piece(manifest, number).await {
                 Err(loss) if loss.is_loss() => {
@@ -85,9 +86,11 @@ async fn copy(
             file.write_at(Position(at), &[&piece]).map_err(failed(path, "write"))?;
             at = at.saturating_add(wide(piece.len()));
         }
+
         file.sync().map_err(failed(path, "sync"))?;
         if is_whole { verify(archive, manifest, file.as_ref(), path) } else { Ok(()) }
     };
+
     let copied = write.await;
     if copied.is_err()
         && let Err(error) = remove(storage, path)
@@ -102,6 +105,7 @@ fn verify(archive: &Archive, manifest: &Manifest, file: &dyn File, path: &Path) 
         if let LogError::Io { source, action, .. } = error {
             return failed(path, action)(source);
         }
+
         let object = archive.names.manifest(&manifest.segment);
         ArchiveError::Invalid { object, source: Arc::new(error) }
     })

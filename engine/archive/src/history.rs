@@ -98,6 +98,7 @@ impl Archive {
                 }
                 proven = Some((segment.base, segment.chain_start));
             }
+
             history.dedup_by(|later, earlier| later.end <= earlier.end);
             return Ok(history);
         }
@@ -191,7 +192,8 @@ fn history_with_gaps(
     last: (Offset, Chain),
 ) -> Vec<ArchivedSegment> {
     let reaching = reached(segments);
-    let (mut parts, mut next) = (Vec::new(), Some(last));
+    let mut parts = Vec::new();
+    let mut next = Some(last);
     // The end of the gap falls with each step, so this ends.
     while let Some(end) = next {
         let part = back_from(&reaching, end);
@@ -256,14 +258,18 @@ mod tests {
 
     #[test]
     fn segments_in_any_order_are_one_history() {
-        let [one, two, three] = [segment(0, 10, 0, 1), segment(10, 20, 1, 2), segment(20, 30, 2, 3)];
+        let one = segment(0, 10, 0, 1);
+        let two = segment(10, 20, 1, 2);
+        let three = segment(20, 30, 2, 3);
         assert_eq!(histories(vec![three, one, two]), [[one, two, three]]);
         assert_eq!(histories(Vec::new()), [[one; 0]; 0]);
     }
 
     #[test]
     fn two_histories_share_their_common_past() {
-        let (past, old, older) = (segment(0, 10, 0, 1), segment(10, 20, 1, 2), segment(20, 30, 2, 3));
+        let past = segment(0, 10, 0, 1);
+        let old = segment(10, 20, 1, 2);
+        let older = segment(20, 30, 2, 3);
         let new = segment(10, 22, 1, 9);
         let all = vec![past, old, older, new];
         assert_eq!(histories(all.clone()), [vec![past, new], vec![past, old, older]]);
@@ -274,7 +280,8 @@ mod tests {
 
     #[test]
     fn a_history_has_no_gap_and_no_wrong_link() {
-        let [one, three] = [segment(0, 10, 0, 1), segment(20, 30, 2, 3)];
+        let one = segment(0, 10, 0, 1);
+        let three = segment(20, 30, 2, 3);
         assert_eq!(histories(vec![one, three]), [[one], [three]]);
         let foreign = segment(10, 20, 7, 2);
         assert_eq!(histories(vec![one, foreign]), [[one], [foreign]]);
@@ -292,7 +299,8 @@ mod tests {
     /// The earlier segment may have a key whose tombstone the later ones have lost by compaction.
     #[test]
     fn a_history_has_no_overlap_that_the_log_does_not_need() {
-        let [earlier, later] = [segment(10, 20, 1, 2), segment(14, 24, 7, 8)];
+        let earlier = segment(10, 20, 1, 2);
+        let later = segment(14, 24, 7, 8);
         assert_eq!(history_with_gaps(vec![earlier, later], Offset(14), (Offset(24), Chain(8))), [later]);
     }
 
@@ -305,7 +313,9 @@ mod tests {
 
     #[test]
     fn a_restore_continues_before_a_gap_but_not_in_another_history() {
-        let [one, three, four] = [segment(0, 10, 0, 1), segment(20, 30, 2, 3), segment(30, 40, 3, 4)];
+        let one = segment(0, 10, 0, 1);
+        let three = segment(20, 30, 2, 3);
+        let four = segment(30, 40, 3, 4);
         let all = vec![one, segment(10, 20, 1, 9), three, four];
         assert_eq!(history_with_gaps(all.clone(), Offset::ZERO, (Offset(30), Chain(3))), [one, three]);
         assert_eq!(history_with_gaps(all, Offset::ZERO, (Offset(50), Chain(5))), [one, three, four]);
@@ -313,7 +323,9 @@ mod tests {
 
     #[test]
     fn records_divided_in_two_ways_are_one_history_that_begins_first() {
-        let (first, second, whole) = (segment(0, 10, 0, 1), segment(10, 20, 1, 2), segment(5, 20, 8, 2));
+        let first = segment(0, 10, 0, 1);
+        let second = segment(10, 20, 1, 2);
+        let whole = segment(5, 20, 8, 2);
         assert_eq!(histories(vec![first, second, whole]), [[first, second]]);
     }
 }

@@ -56,7 +56,8 @@ impl StoredLog {
     /// Explains the offsets of `wanted` that are in none of the ranges `present`, which are in order.
     #[must_use]
     pub fn absent(&self, wanted: Range<Offset>, present: impl IntoIterator<Item = Range<Offset>>) -> Absent {
-        let (mut absent, mut at) = (Absent::default(), wanted.start);
+        let mut absent = Absent::default();
+        let mut at = wanted.start;
         for range in present.into_iter().chain(std::iter::once(wanted.end..wanted.end)) {
             let end = range.start.min(wanted.end);
             if at < end {

@@ -81,7 +81,8 @@ mod tests {
         }
 
         fn get<'a>(&'a self, name: &'a str, _: u64) -> Answer<'a, Bytes> {
-            let (object, said) = (name.to_owned(), String::new());
+            let object = name.to_owned();
+            let said = String::new();
             let is_denied = name.starts_with(self.0);
             let error = if is_denied {
                 ObjectError::Denied { object, said }

@@ -66,7 +66,8 @@ impl Archive {
 
     async fn store_key(&self, generation: Generation, key: WrappedKey) -> Result<(), ArchiveError> {
         let ids = (key.id, key.master);
-        let (name, content) = (self.names.key(generation, ids), key_file::encode(&key));
+        let name = self.names.key(generation, ids);
+        let content = key_file::encode(&key);
         match self.key(generation, ids).await? {
             Some(found) => same_content(&name, &content, &key_file::encode(&found)),
             None => self.store(&name, &content.into()).await,

@@ -107,8 +107,10 @@ impl Manifest {
     /// Describes the copy of `file`.
     pub(crate) fn new(file: &SegmentFile, times: CopiedTimes, pieces: Vec<Digest>) -> Self {
         let appended = AppendTimes { first: times.first_append, last: times.last_append };
-        let (segment, frames) = (ArchivedSegment::from(file), file.digest);
-        let (CopiedTimes { max_timestamp, last_epoch, .. }, compacted_to) = (times, Offset::ZERO);
+        let segment = ArchivedSegment::from(file);
+        let frames = file.digest;
+        let CopiedTimes { max_timestamp, last_epoch, .. } = times;
+        let compacted_to = Offset::ZERO;
         Self { segment, len: file.len, appended, max_timestamp, last_epoch, frames, compacted_to, pieces }
     }
 
@@ -188,9 +190,11 @@ impl Manifest {
             compacted_to: stored.compacted_to.unwrap_or_default(),
             pieces: stored.pieces,
         };
+
         if manifest.encode() != bytes {
             return Err(ManifestFault::Changed);
         }
+
         let pieces = manifest.len.div_ceil(PIECE_BYTES);
         if manifest.segment != *segment || wide(manifest.pieces.len()) != pieces {
             return Err(ManifestFault::Mismatch);

@@ -145,7 +145,8 @@ pub struct ArchivedSegment {
 impl ArchivedSegment {
     /// The part of its names that identifies this segment within its log.
     fn key(&self) -> String {
-        let (chain_start, chain_end) = (self.chain_start.get(), self.chain_end.get());
+        let chain_start = self.chain_start.get();
+        let chain_end = self.chain_end.get();
         format!("{:020}-{:020}-{chain_start:016x}-{chain_end:016x}", self.base.get(), self.end.get())
     }
 }
@@ -194,7 +195,8 @@ impl Names {
 
     /// The folder of the pieces of one segment.
     pub(crate) fn pieces(self, segment: &ArchivedSegment) -> String {
-        let (base, chain_end) = (segment.base.get(), segment.chain_end.get());
+        let base = segment.base.get();
+        let chain_end = segment.chain_end.get();
         format!("{}{base:020}-{chain_end:016x}/", self.log_pieces(segment.log))
     }
 
@@ -267,7 +269,8 @@ impl Names {
 
     pub(crate) fn parse_key(self, name: &str) -> Option<(Generation, (KeyId, MasterKeyId))> {
         let (generation, file) = name.strip_prefix(&self.all_keys())?.split_once('/')?;
-        let (generation, ids) = (Generation(generation.parse().ok()?), key_file::parse_name(file)?);
+        let generation = Generation(generation.parse().ok()?);
+        let ids = key_file::parse_name(file)?;
         (self.key(generation, ids) == name).then_some((generation, ids))
     }
 
@@ -326,7 +329,8 @@ impl Names {
 fn parse_log(name: &str) -> Option<(LogId, &str)> {
     let (generation, rest) = name.split_once('/')?;
     let (partition, rest) = rest.split_once('/')?;
-    let (generation, partition) = (Generation(generation.parse().ok()?), Partition(partition.parse().ok()?));
+    let generation = Generation(generation.parse().ok()?);
+    let partition = Partition(partition.parse().ok()?);
     Some((LogId { generation, partition }, rest))
 }
 
@@ -342,7 +346,8 @@ mod tests {
     const NAMES: Names = Names { id: ArchiveId { cluster: ClusterId(0xc1), origin: Incarnation(0xa) } };
 
     fn checkpoint(backup: Option<&str>) -> StoredCheckpoint {
-        let (backup, digest) = (backup.map(|name| name.parse().unwrap()), Digest::of(b"abc").half());
+        let backup = backup.map(|name| name.parse().unwrap());
+        let digest = Digest::of(b"abc").half();
         StoredCheckpoint { group: GroupId(5), term: Term(2), index: RaftIndex(9), backup, digest }
     }
 
@@ -384,6 +389,7 @@ mod tests {
             ),
             (NAMES.backup_manifest(&"monday".parse().unwrap()), format!("{id}/backups/monday/manifest.json")),
         ];
+
         for (name, expected) in names {
             assert_eq!(name, expected);
             assert!(name.len() < 160);
@@ -400,11 +406,13 @@ mod tests {
             assert_eq!(NAMES.parse_checkpoint(&name), Some(stored));
             assert_eq!(NAMES.parse_checkpoint(&name.replace("/5/", "/+5/")), None);
         }
+
         for (one, other) in
             [("/7/", "/07/"), ("00100-", "0100-"), (".json", ".jso"), ("00ab", "00AB"), ("250", "099")]
         {
             assert_eq!(NAMES.parse_manifest(&manifest.replace(one, other)), None, "{other}");
         }
+
         assert_eq!(NAMES.parse_manifest(&format!("{manifest}/more")), None);
         assert_eq!(parse_archive("clusters/readme"), None);
         for name in ["", "..", "a/b", "Monday", "-a", "a.", &"a".repeat(BACKUP_NAME_BYTES_MAX + 1)] {

@@ -257,6 +257,7 @@ impl ArchiveReader {
                 }
                 read => read?,
             };
+
             // Compaction may have removed all records up to there.
             if !read.batches.is_empty() || read.next <= at {
                 return Ok(read);
@@ -282,6 +283,7 @@ impl Shared {
             }
             return Err(listing.lacks(log, before, from));
         };
+
         let known = locked(&self.readers).place(log, from);
         let read_bytes = known.map_or(0, |known| known.read_bytes);
         let share = locked(&self.readers).range_bytes(self.cache.capacity(), read_bytes);
@@ -297,6 +299,7 @@ impl Shared {
         let is_at_end = read.next.offset >= segment.end;
         let passed = if is_at_end { opened.manifest.len } else { read.next.position.get() };
         self.cache.mark_passed(segment, place.position.get()..passed);
+
         let is_sequential = known.is_some() || from == segment.base;
         let continues = is_sequential && (!is_at_end || after.is_some());
         let here = Place { segment: *segment, frames, position: place.position, read_bytes };
@@ -320,11 +323,13 @@ impl Shared {
     }
 
     async fn index(&self, opened: &mut Opened) -> Result<Arc<SealedIndex>, ArchiveError> {
-        let (segment, frames) = (opened.manifest.segment, opened.manifest.frames);
+        let segment = opened.manifest.segment;
+        let frames = opened.manifest.frames;
         let known = locked(&self.indexes).get(&segment).cloned();
         if let Some(known) = known.filter(|known| known.frames == frames) {
             return Ok(known.index);
         }
+
         let index = Arc::new(self.complete(opened, |reader, file| reader.index(file)).await?);
         locked(&self.indexes).put(segment, KnownIndex { frames, index: Arc::clone(&index) });
         Ok(index)
@@ -352,6 +357,7 @@ impl Shared {
         if !opened.file.has_read_parts() || found.batches.iter().all(is_proven) {
             return Ok(found);
         }
+
         opened.file.require_digests();
         self.complete(opened, &read).await
     }
@@ -441,7 +447,8 @@ impl ArchiveReader {
     /// # Errors
     /// As [`ArchiveReader::read`].
     pub async fn segment_begun(&self, log: LogId, offset: Offset) -> Result<TimestampMs, ArchiveError> {
-        let (shared, before) = (&self.shared, self.before.as_ref());
+        let shared = &self.shared;
+        let before = self.before.as_ref();
         let listing = shared.listings.get(&shared.archive, log, before, offset.plus(1)).await?;
         let (segment, _) = listing.find(offset).ok_or_else(|| listing.lacks(log, before, offset))?;
         Ok(shared.fetcher.manifest(segment).await?.appended.first)
@@ -456,11 +463,13 @@ impl ArchiveReader {
         log: LogId,
         offsets: Range<Offset>,
     ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        let (shared, before) = (&self.shared, self.before.as_ref());
+        let shared = &self.shared;
+        let before = self.before.as_ref();
         let listing = shared.listings.get(&shared.archive, log, before, offsets.end).await?;
         if let Some(missing) = listing.first_missing(offsets.clone()) {
             return Err(listing.lacks(log, before, missing));
         }
+
         let has_some = |segment: &ArchivedSegment| segment.end > offsets.start && segment.base < offsets.end;
         Ok(listing.segments.iter().copied().filter(has_some).collect())
     }
@@ -515,6 +524,7 @@ impl Shared {
             (None, None) => search.newest().await?,
             (None, Some(_)) => None,
         };
+
         match missing.filter(|_| found.is_none()) {
             Some(asked) => Err(listing.lacks(log, before, asked)),
             None => Ok(found),
@@ -546,6 +556,7 @@ impl Search<'_> {
             reader.offset_at_time(file, &index, self.start, time, cipher)
         });
         let found = search.await?.map_err(|(offset, source)| ArchiveError::Key { offset, source })?;
+
         if let Some((offset, _)) = found {
             // Proves the history of the record.
             let place = self.shared.place_of(&mut opened, offset).await?;
@@ -561,6 +572,7 @@ impl Search<'_> {
         for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
             limits.extend(self.limits(segments).await?);
         }
+
         let mut too_late = None;
         while let Some(limit) = limits.pop_last() {
             match (self.at(limit).await?, too_late) {
@@ -598,6 +610,7 @@ impl Search<'_> {
         if let Some(limit) = known {
             return Ok(limit);
         }
+
         let limit = self.shared.archive.manifest(segment).await?.max_timestamp;
         self.listing.newest().insert(*segment, limit);
         Ok(limit)

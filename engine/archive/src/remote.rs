@@ -102,6 +102,7 @@ pub async fn probe_objects(objects: &dyn Objects, url: &str, random: u64) -> Res
     };
     let is_listed =
         async || Ok::<_, ObjectError>(objects.list(PROBES).await?.iter().any(|object| object.name == name));
+
     objects.put(&name, content.clone()).await?;
     let read = async {
         if objects.get(&name, wide(content.len())).await? != content {

@@ -161,19 +161,22 @@ impl LogCheckpoint {
     /// The checkpoint of an open log that has no producers and no damage, and was never compacted.
     #[must_use]
     pub fn new(log: LogId, config: LogConfig, state: LogState) -> Self {
-        let (producers, compacted) = (ProducerTable::new(), Compacted::default());
+        let producers = ProducerTable::new();
+        let compacted = Compacted::default();
         Self { log, config, state, producers, damage: Vec::new(), compacted, closed: false }
     }
 
     /// Checks what a reader of the checkpoint checks. A writer must do it too: once two invalid
     /// checkpoints are written, the log cannot be opened any more.
     pub(crate) fn check(&self) -> Result<(), Contradiction> {
-        let (invariant, state) = (LogInvariant::CheckpointIsValid, &self.state);
+        let invariant = LogInvariant::CheckpointIsValid;
+        let state = &self.state;
         at_most(invariant, state.start.get(), state.end.get())?;
         at_most(invariant, state.active_base.get(), state.end.get())?;
         for (one, next) in state.epochs.iter().zip(state.epochs.iter().skip(1)) {
             check(one.0 < next.0 && one.1 <= next.1, invariant, one.1.get(), next.1.get())?;
         }
+
         for range in &self.damage {
             check(range.start < range.end, invariant, range.start.get(), range.end.get())?;
         }

@@ -152,11 +152,13 @@ impl Core {
                 open.map_or_else(|| Err(found.of(known.log)), |open| open.holds(Err(found)))?;
             }
         }
+
         let write = || {
             let bytes = store::write(self.storage.as_ref(), &self.data_dir, checkpoint)?;
             self.checkpoint_bytes.fetch_add(bytes, Ordering::Relaxed);
             Ok(())
         };
+
         if let Err(error) = self.reserve.with_reserve(write, CheckpointError::is_full) {
             // The file may have got its name all the same. Then the next start needs what it names.
             if store::may_be_there(self.storage.as_ref(), &self.data_dir, checkpoint) {

@@ -156,6 +156,7 @@ pub(crate) fn format(storage: &Arc<dyn Storage>, dir: &Path, new: NewIdentity) -
             return Err(OpenError::NotEmpty { dir: dir.to_path_buf(), name: entry.name });
         }
     }
+
     Identity::format(storage.as_ref(), dir, new.cluster, new.node, new.incarnation)?;
     storage.sync_dir(dir).map_err(io("sync"))?;
     storage.sync_dir(crate::storage::parent(dir)).map_err(io("sync the parent of"))?;
@@ -170,6 +171,7 @@ fn create_with_parents(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
     let is_missing = |path: &&&Path| storage.facts(path).is_err_and(|error| is_gone(&error));
     let missing = parents.iter().take_while(is_missing).count();
     storage.create_dir(dir)?;
+
     // Each parent has its name in the next one. An interrupted call may have created some of them,
     // so all are synced, but the system need not allow that for those that were there before.
     for (number, holder) in parents.iter().skip(1).enumerate() {
@@ -206,10 +208,12 @@ impl DataDirectory {
         let share = storage.handles_max().map_or(usize::MAX, |max| max / HANDLES_SHARE);
         let readers = Arc::new(OpenFiles::new(options.open_files_max.min(share)));
         let writers = Arc::new(WriterFiles::new(options.writer_files_max.min(share), options.open_threads));
-        let (open_files, writer_files) = (Arc::clone(&readers), Arc::clone(&writers));
+        let open_files = Arc::clone(&readers);
+        let writer_files = Arc::clone(&writers);
         let storage: Arc<dyn Storage> = Arc::new(HandleRetry { storage, readers, writers });
         let lock = lock::take(storage.as_ref(), dir)?;
         sync_name(storage.as_ref(), dir)?;
+
         let raft_volume = RaftVolume::open(&storage, dir, &options)?;
         let mut laps = Laps::new(options.clock.clone());
         let quarantine = Quarantine::new(dir, options.quarantine);
@@ -217,6 +221,7 @@ impl DataDirectory {
         if let Some(volume) = &raft_volume {
             volume.advance(storage.as_ref(), dir, opened.identity.boot_epoch)?;
         }
+
         laps.lap("identity");
         let report_file = ReportFile {
             storage: Arc::clone(&storage),
@@ -226,6 +231,7 @@ impl DataDirectory {
             opened_at: options.now,
             state: Mutex::default(),
         };
+
         let core = Core {
             checkpoint_bytes: AtomicU64::new(0),
             data_dir: dir.to_path_buf(),
@@ -249,12 +255,14 @@ impl DataDirectory {
             lock,
             storage,
         };
+
         core.scan_checkpoints()?;
         laps.lap("checkpoints");
         match core.logs_on_disk(true) {
             Ok(logs) => core.retention.found_on_disk(&logs),
             Err(error) => core.reporter.note("unlisted", core.logs_dir(), error.to_string()),
         }
+
         laps.lap("names");
         Ok((Self { core: Arc::new(core) }, laps))
     }

@@ -228,6 +228,7 @@ impl ProducerTable {
                 SequenceCheck::OutOfOrder { expected: 0 }
             };
         }
+
         let last_sequence = stamp.last_sequence();
         let same = producer
             .batches
@@ -236,6 +237,7 @@ impl ProducerTable {
         if let Some(kept) = same {
             return SequenceCheck::Duplicate(*kept);
         }
+
         let expected = following(last.last_sequence);
         if stamp.first_sequence == expected {
             SequenceCheck::Append
@@ -307,6 +309,7 @@ impl ProducerTable {
             producer.epoch = epoch;
             producer.batches.clear();
         }
+
         if producer.batches.len() >= BATCHES_KEPT {
             producer.batches.remove(0);
         }
@@ -387,10 +390,12 @@ impl Field for Producer {
     }
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let (epoch, kept) = (from.get("epoch")?, from.get::<u16>("batches")?);
+        let epoch = from.get("epoch")?;
+        let kept = from.get::<u16>("batches")?;
         if !(1..=BATCHES_KEPT).contains(&usize::from(kept)) {
             return Err(MalformedField { field: "batches", problem: "none, or more than are kept" });
         }
+
         let batches: Result<_, _> = (0..kept).map(|_| from.get("batches")).collect();
         Ok(Self { epoch, batches: batches? })
     }

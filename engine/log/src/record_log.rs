@@ -106,7 +106,8 @@ impl Log {
 
     fn new(log: BatchLog, id: LogId, retention: Retention, keys: Box<dyn LogKeys>) -> Self {
         let readers = Arc::new(Readers::new(&log, keys));
-        let (cleaner, recovery) = (Cleaner::new(retention), log.engine().report());
+        let cleaner = Cleaner::new(retention);
+        let recovery = log.engine().report();
         let log = Self { log, cleaner, recovery, readers, codec: Codec::None };
         // The records can be read nevertheless, and the next append tries again.
         if let Err(error) = log.cleaner.enforce(&log.log, log.now()) {
@@ -206,10 +207,12 @@ impl Log {
                 Some(_) | None => Ok(end),
             };
         }
+
         let batch = self.readers.keys.stored(batch.build(None)?)?;
         // The caller's iterator may have taken long, so the group is younger than its records.
         let now = self.now();
         self.cleaner.enforce(&self.log, now)?;
+
         let appended = match expected_end {
             Some(expected) => self.append_durable_if(expected, &batch, now)?,
             None => self.log.append_durable(&batch, now).map_err(Error::of_append)?,

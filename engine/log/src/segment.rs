@@ -84,6 +84,7 @@ impl LogTag {
             &log.partition.get().to_le_bytes(),
         ]
         .concat();
+
         bytes.copy_from_slice(&parts);
         let hash = xxh3_64(&bytes) & u64::from(u32::MAX);
         Self(u32::try_from(hash).unwrap_or(0))
@@ -100,6 +101,7 @@ pub(crate) fn header_of(file: &dyn File) -> io::Result<Result<header::SegmentHea
     if file.len()? < tidelog_wire::lengths::wide(header::SEGMENT_HEADER_BYTES) {
         return Ok(header::SegmentHeader::decode(&[]));
     }
+
     let mut bytes = [0; header::SEGMENT_HEADER_BYTES];
     file.read_at(Position::ZERO, &mut bytes)?;
     Ok(header::SegmentHeader::decode(&bytes))

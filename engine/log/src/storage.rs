@@ -261,6 +261,7 @@ pub fn read_whole(storage: &dyn Storage, path: &Path, bytes_max: u64) -> io::Res
     if len > bytes_max {
         return Err(ErrorKind::FileTooLarge.into());
     }
+
     let mut bytes = vec![0; usize::try_from(len).map_err(|_| ErrorKind::FileTooLarge)?];
     file.read_at(Position::ZERO, &mut bytes)?;
     Ok(bytes)
@@ -271,6 +272,7 @@ pub(crate) fn is_zeros(file: &dyn File, position: Position, len: u64) -> io::Res
     // Comparing large blocks is many times faster than comparing bytes, and a preallocated range
     // may be a MiB long.
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+
     let mut at = position.get();
     while at < len {
         let step = (len - at).min(wide(ZEROS.len()));
@@ -297,6 +299,7 @@ pub fn replace_file(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> io::Res
     temporary.push(".tmp");
     let temporary = PathBuf::from(temporary);
     io_errors::if_there(storage.remove(&temporary))?;
+
     let file = storage.open(&temporary, OpenMode::CreateNew)?;
     let written = file.write_at(Position::ZERO, &[bytes]).and_then(|()| file.sync());
     drop(file);
@@ -304,6 +307,7 @@ pub fn replace_file(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> io::Res
         // The written part would occupy the last free space.
         drop(storage.remove(&temporary));
     }
+
     written?;
     storage.rename(&temporary, path)?;
     storage.sync_dir(parent(path))

@@ -63,6 +63,7 @@ impl TransactionStep {
         if header.is_control() {
             return ControlRecord::of(batch).map(Self::End);
         }
+
         let producer = ProducerEpoch { id: ProducerId(header.producer_id), epoch: header.producer_epoch };
         header.is_transactional().then_some(Self::Records(producer))
     }
@@ -134,7 +135,8 @@ impl LogTransactions {
     /// The outcomes that the list proves, in a log that ends at `end`.
     #[must_use]
     pub fn outcomes(&self, end: Offset) -> Outcomes {
-        let (from, aborts) = (self.listed_from, self.aborts.clone());
+        let from = self.listed_from;
+        let aborts = self.aborts.clone();
         Outcomes { from, next: end, stable: self.oldest().unwrap_or(end), dropped_from: None, aborts }
     }
 }
@@ -201,9 +203,11 @@ impl Outcomes {
         if later.from > self.next || later.dropped_from.is_some() {
             return false;
         }
+
         let known_to = self.next;
         later.aborts.iter().filter(|abort| abort.last >= known_to).for_each(|abort| self.add(*abort));
-        (self.next, self.stable) = (self.next.max(later.next), self.stable.max(later.stable));
+        self.next = self.next.max(later.next);
+        self.stable = self.stable.max(later.stable);
         true
     }
 
@@ -273,8 +277,9 @@ mod tests {
     /// Five producers overlap, and abort more often than the log lists.
     #[test]
     fn list_and_search_prove_the_true_outcome_or_none() {
-        let (mut history, mut ended, mut open) =
-            (History::default(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut history = History::default();
+        let mut ended = Vec::new();
+        let mut open = BTreeMap::<_, Vec<_>>::new();
         for step in 0..1_500_u64 {
             let random = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes());
             let producer = i64::try_from(random % 5).unwrap();
@@ -290,16 +295,20 @@ mod tests {
                 ended.extend(bases.into_iter().map(|base| (base, producer, end)));
             }
         }
-        let (stable, listed) = (history.known.oldest().unwrap(), history.known.outcomes(history.end()));
+
+        let stable = history.known.oldest().unwrap();
+        let listed = history.known.outcomes(history.end());
         assert_eq!(Some(&stable), open.values().flatten().min());
         assert!(history.known.listed_from > Offset::ZERO, "the list has dropped aborts");
         ended.sort_by_key(|(base, ..)| *base);
+
         let mut continued = Outcomes::search(Offset::ZERO);
         for (base, producer, end) in ended.into_iter().filter(|(base, ..)| *base < stable) {
             assert!(listed.of(ProducerId(producer), base).is_none_or(|found| found == end), "{base}");
             assert_eq!(history.outcome(&mut continued, producer, base), Some(end), "{base}");
             assert_eq!(history.outcome(&mut Outcomes::search(base), producer, base), Some(end), "{base}");
         }
+
         for (producer, bases) in open {
             assert_eq!(
                 history.outcome(&mut Outcomes::search(bases[0]), producer, bases[0]),
@@ -318,6 +327,7 @@ mod tests {
             short.push(history.write(1));
             history.finish(1, TransactionEnd::Aborted);
         }
+
         history.finish(0, TransactionEnd::Committed);
         let mut search = Outcomes::search(long);
         assert_eq!(history.outcome(&mut search, 0, long), Some(TransactionEnd::Committed));

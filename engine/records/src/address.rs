@@ -43,6 +43,7 @@ impl FromStr for HostName {
                 && !label.starts_with('-')
                 && !label.ends_with('-')
         };
+
         // `10.0.0.300` and `127.1` are mistyped IP addresses, not host names.
         let is_number =
             labels.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
@@ -128,6 +129,7 @@ impl FromStr for Address {
         if let Ok(address) = text.parse() {
             return Ok(Self::Ip(address));
         }
+
         let (name, port) = text.rsplit_once(':').ok_or(InvalidAddress)?;
         let is_number = port.bytes().all(|byte| byte.is_ascii_digit());
         let port = port.parse().ok().filter(|_| is_number).ok_or(InvalidAddress)?;
@@ -162,6 +164,7 @@ mod tests {
             assert_eq!(address.to_string(), text);
             assert_eq!(Address::new(address.host(), address.port()), address);
         }
+
         let same: Address = "LocalHost:7401".parse().unwrap();
         assert_eq!(same, "localhost:7401".parse().unwrap(), "host names are case-insensitive");
         assert_eq!("::1".parse(), Ok(Host::Ip(IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1]))));

@@ -314,6 +314,7 @@ fn intact(bytes: &Bytes, limits: BatchLimits) -> Result<(BatchHeader, usize), Ba
     if bytes.len() > total {
         return Err(BatchError::Trailing { found: bytes.len(), expected: total });
     }
+
     let covered = bytes.get(PREFIX_BYTES..).unwrap_or_default();
     let crc = crc_fast::crc32_iscsi(covered);
     if crc != header.crc {
@@ -340,6 +341,7 @@ fn first(bytes: &Bytes, limits: BatchLimits) -> Result<Option<Bytes>, BatchError
     if bytes.is_empty() {
         return Ok(None);
     }
+
     let total = BatchHeader::parse(bytes)?.total_bytes(limits)?;
     if bytes.len() < total {
         return Err(BatchError::Truncated { found: bytes.len(), expected: total });

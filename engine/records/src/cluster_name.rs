@@ -32,6 +32,7 @@ impl FromStr for ClusterName {
         if is_zone_name(text) {
             return Ok(Self(text.to_owned()));
         }
+
         let found: String = text.chars().take(ZONE_NAME_BYTES_MAX + 1).collect();
         Err(format!("a cluster cannot have the name `{}`; allowed: {}", found.escape_debug(), Self::RULE))
     }

@@ -208,6 +208,7 @@ impl<'a> FieldReader<'a> {
         if len > bytes_max {
             return Err(MalformedField { field, problem: "longer than is allowed" });
         }
+
         let text = std::str::from_utf8(self.bytes(field, len)?);
         text.map(str::to_owned).map_err(|_| MalformedField { field, problem: "not UTF-8" })
     }
@@ -218,6 +219,7 @@ impl<'a> FieldReader<'a> {
         if count > max {
             return Err(MalformedField { field, problem: "more items than are allowed" });
         }
+
         // The input may end long before the stated number of items.
         let mut items = Vec::with_capacity(count.min(self.left.len() / size_of::<T>().max(1)));
         for _ in 0..count {

@@ -22,12 +22,14 @@ pub fn murmur2(bytes: &[u8]) -> u32 {
         k ^= k >> R;
         hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
     }
+
     if !rest.is_empty() {
         for (byte, shift) in rest.iter().zip([0, 8, 16]) {
             hash ^= u32::from(*byte) << shift;
         }
         hash = hash.wrapping_mul(M);
     }
+
     hash ^= hash >> 13;
     hash = hash.wrapping_mul(M);
     hash ^ (hash >> 15)

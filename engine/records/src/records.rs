@@ -152,11 +152,13 @@ impl Records {
         let mut rest = self.body.clone();
         let bytes = take_sized(&mut rest).map_err(malformed)?.ok_or_else(|| malformed("length"))?;
         let (delta, record) = read_record(bytes, self.base_timestamp).map_err(malformed)?;
+
         // Each later record needs an offset too. So without gaps, only one delta is possible.
         let later = i64::from(self.count.saturating_sub(self.next).saturating_sub(1));
         if delta <= self.delta_before || delta > self.delta_last - later {
             return Err(malformed("offset delta"));
         }
+
         let offset = u64::try_from(delta).ok().and_then(|delta| self.base_offset.checked_add(delta));
         let offset = offset.ok_or_else(|| malformed("offset delta"))?;
         self.body = rest;
@@ -174,6 +176,7 @@ impl Iterator for Records {
         if self.failed {
             return None;
         }
+
         let item = if self.next < self.count {
             self.next_record()
         } else if self.body.is_empty() {
@@ -192,6 +195,7 @@ fn read_record(mut bytes: Bytes, base_timestamp: i64) -> Result<(i64, Record), &
     if bytes.is_empty() {
         return Err("attributes");
     }
+
     let _unused_attributes = bytes.get_u8();
     let time_delta = varint::take(&mut bytes).ok_or("time delta")?;
     let offset_delta = varint::take(&mut bytes).ok_or("offset delta")?;
@@ -201,6 +205,7 @@ fn read_record(mut bytes: Bytes, base_timestamp: i64) -> Result<(i64, Record), &
     if !bytes.is_empty() {
         return Err("extra bytes after the headers");
     }
+
     let timestamp = TimestampMs(base_timestamp.checked_add(time_delta).ok_or("time delta")?);
     Ok((offset_delta, Record { offset: Offset::ZERO, timestamp, key, value, headers }))
 }
@@ -211,6 +216,7 @@ fn read_headers(bytes: &mut Bytes) -> Result<Vec<RecordHeader>, &'static str> {
     if count > limits::RECORD_HEADERS_MAX || count > bytes.len() / 2 {
         return Err("header count");
     }
+
     let mut headers = Vec::with_capacity(count);
     for _ in 0..count {
         let key = take_sized(bytes).map_err(|_| "header key")?.ok_or("header key")?;
@@ -226,6 +232,7 @@ fn take_sized(bytes: &mut Bytes) -> Result<Option<Bytes>, &'static str> {
     if length == -1 {
         return Ok(None);
     }
+
     let length = usize::try_from(length).map_err(|_| "length")?;
     if length > bytes.len() {
         return Err("length");

@@ -26,6 +26,7 @@ pub fn instead_of(zone: &str, declared: &BTreeSet<String>) -> String {
     if declared.is_empty() {
         return "no zone is declared".to_owned();
     }
+
     let all: Vec<&str> = declared.iter().map(String::as_str).collect();
     let similar = nearest(zone, declared.iter().cloned()).map(|name| format!(" (did you mean `{name}`?)"));
     format!("the declared zones are {}{}", all.join(", "), similar.unwrap_or_default())

@@ -137,6 +137,7 @@ fn of_own_records() -> Vec<(File, Vec<Expected>)> {
     let compacted =
         |offset: u64, time| record(offset, time, Some(&format!("k{offset}")), Some(&format!("v{offset}")));
     let append_time = 1_700_000_777_777;
+
     vec![
         (TRANSACTIONAL, vec![record(0, 1_797_849_552_137, Some("k"), Some("aborted"))]),
         (
@@ -203,6 +204,7 @@ fn samples() -> Vec<(File, Vec<Expected>)> {
         COMMIT.0,
         COMPACTED.0,
     ];
+
     let samples: Vec<_> = all().into_iter().filter(|((name, _), _)| names.contains(name)).collect();
     assert_eq!(samples.len(), names.len());
     samples
@@ -318,6 +320,7 @@ fn a_truncated_batch_is_an_error_even_with_a_valid_length_and_checksum() {
             if len < HEADER_BYTES || name == COMMIT.0 {
                 continue;
             }
+
             let Ok(batch) = any(&resealed(truncated.to_vec())) else { continue };
             // Only the end of a compressed stream may be missing without losing a record.
             if let Ok(records) = read(&batch) {

@@ -81,11 +81,13 @@ impl<'a> Store<'a> {
             if let Some(unavailable) = page.unavailable {
                 return Err(unavailable.reason.into());
             }
+
             for found in page.records {
                 if let (Some(key), Some(value)) = (found.record.key, found.record.value) {
                     self.values.insert(key.bytes, value.bytes);
                 }
             }
+
             self.search = advanced;
             if page.left == 0 {
                 return Ok(());
@@ -112,6 +114,7 @@ async fn serve(server: &Server) -> Result<(), Failure> {
             opened => break opened?,
         }
     };
+
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         println!("{}", store.answer(&line).await.unwrap_or_else(|error| format!("error {error}")));
@@ -125,6 +128,7 @@ async fn run(arguments: &[String]) -> Result<(), Failure> {
     if node == "init" {
         return Ok(create_certificates(&certificates, peers.parse()?)?);
     }
+
     let node = NodeId(node.parse()?);
     let peers = peers.split(',').map(str::parse).collect::<Result<Vec<SocketAddr>, _>>()?;
     let data_dir = Path::new(dir).join(format!("node-{node}"));
@@ -133,6 +137,7 @@ async fn run(arguments: &[String]) -> Result<(), Failure> {
         let (key, value) = setting.split_once('=').ok_or(USAGE)?;
         builder = builder.set(key, value);
     }
+
     let server = builder.start().await?;
     eprintln!("node {node} runs, and answers once it has reached a majority; a new cluster needs all nodes");
     let mut phase = server.watch_phase();

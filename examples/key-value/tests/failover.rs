@@ -63,6 +63,7 @@ fn the_store_keeps_each_acknowledged_write_when_its_leader_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
     assert!(Command::new(PROGRAM).arg(dir.path()).args(["init", "3"]).status().unwrap().success());
+
     let mut members: Vec<Member> = (0..3).map(|node| Member::start(dir.path(), node, &ports)).collect();
     for member in &mut members {
         assert_eq!(member.ask("get colour"), "none");
@@ -77,11 +78,13 @@ fn the_store_keeps_each_acknowledged_write_when_its_leader_is_killed() {
     for number in 0..WRITES {
         killed.send(&format!("set key-{number} {number}"));
     }
+
     while answers.len() < WRITES
         && answers.iter().filter(|answer| *answer == "ok").count() < WRITES_BEFORE_KILL
     {
         answers.push(killed.answer());
     }
+
     answers.extend(killed.kill());
     let acknowledged: Vec<usize> = (0..answers.len()).filter(|number| answers[*number] == "ok").collect();
     assert!(!acknowledged.is_empty(), "{answers:?}");

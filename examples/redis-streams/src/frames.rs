@@ -20,6 +20,7 @@ pub(crate) fn take_command(received: &mut BytesMut) -> io::Result<Option<Vec<Vec
     if !has_flat_array(received)? {
         return Ok(None);
     }
+
     let Ok(Some((OwnedFrame::Array(frames), length))) = decode::decode(received) else {
         return Err(malformed());
     };
@@ -34,6 +35,7 @@ fn has_flat_array(bytes: &[u8]) -> io::Result<bool> {
     if words > WORDS_MAX {
         return Err(malformed());
     }
+
     for _ in 0..words {
         let Some((length, word)) = length_line(rest, "$")? else { return Ok(false) };
         let Some(behind) = word.get(length.saturating_add(LINE_END.len())..) else { return Ok(false) };

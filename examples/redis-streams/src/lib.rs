@@ -57,6 +57,7 @@ async fn converse(mut connection: Connection) -> io::Result<()> {
         if words.first().is_some_and(|name| is(name, "QUIT")) {
             return connection.send(frames::encoded(status("OK"))?).await;
         }
+
         let reply = execute(&mut connection, &words).await.unwrap_or_else(Frame::from);
         connection.send(frames::encoded(reply)?).await?;
     }
@@ -86,6 +87,7 @@ async fn xadd(session: &Session, arguments: &[Vec<u8>]) -> Result<Frame, Refusal
     if id != b"*" {
         return Err(Refusal::of("the id must be *, because the log chooses it"));
     }
+
     let (fields @ [_, ..], []) = fields.as_chunks() else { return Err(syntax_error()) };
     let mut record = NewRecord { partition: Some(Partition(0)), ..NewRecord::default() };
     for [name, value] in fields {
@@ -95,6 +97,7 @@ async fn xadd(session: &Session, arguments: &[Vec<u8>]) -> Result<Frame, Refusal
             _ => record.headers.push((name.into(), Some(value.into()))),
         }
     }
+
     let appended = session.append(ChannelAppend::of(text(stream)?, &[record])).await?;
     Ok(appended.places.first().map_or(Frame::Null, |(_, offset)| id_of(*offset)))
 }
@@ -108,6 +111,7 @@ async fn xrange(session: &Session, arguments: &[Vec<u8>]) -> Result<Frame, Refus
         }
         _ => return Err(syntax_error()),
     };
+
     let start = match start.as_slice() {
         b"-" => 0,
         [b'(', id @ ..] => Id::parse(id, 0)?.offset_after(),
@@ -123,6 +127,7 @@ async fn xrange(session: &Session, arguments: &[Vec<u8>]) -> Result<Frame, Refus
     let mut page = read(session, text(stream)?, start_at(start), wanted, Duration::ZERO).await?;
     let has_reached_end = page.position.offsets().any(|(_, next)| next.get() >= end);
     let is_cut_short = page.left > 0 || page.held > 0 || page.unavailable.is_some();
+
     if count.is_none() && is_cut_short && !has_reached_end {
         let cause =
             if page.left > 0 { "does not fit into one reply" } else { "has entries that cannot be read yet" };
@@ -151,6 +156,7 @@ async fn xread(session: &Session, mut arguments: &[Vec<u8>]) -> Result<Frame, Re
             _ => return Err(syntax_error()),
         };
     };
+
     let start = if id == b"$" { SearchStart::Latest } else { start_at(Id::parse(id, 0)?.offset_after()) };
     let page = read(session, text(stream)?, start, count, wait).await?;
     if page.records.is_empty() {
@@ -172,11 +178,13 @@ async fn read(
     search.start = start;
     search.count = count.min(COUNT_MAX);
     search.filter.raw = true;
+
     let mut page = session.read(&mut search, wait).await?;
     // Each step passes offsets, but it may find no record among them.
     while count > 0 && page.left > 0 && page.records.is_empty() && page.gaps.is_empty() {
         page = session.read(&mut search, Duration::ZERO).await?;
     }
+
     if let Some(gap) = page.gaps.first() {
         return Err(Refusal::of(gap));
     }
@@ -185,6 +193,7 @@ async fn read(
             "an open transaction holds the next entries back: retry, or use XREAD with BLOCK",
         ));
     }
+
     match &page.unavailable {
         Some(unavailable) if page.records.is_empty() => Err(Refusal::of(&unavailable.reason)),
         _ => Ok(page),
@@ -204,12 +213,14 @@ fn entry(FoundRecord { record, .. }: FoundRecord) -> Result<Frame, Refusal> {
     if !record.is_whole() {
         return Err(Refusal::of(format!("the record {} is above 16 MiB: continue behind it", record.offset)));
     }
+
     let mut fields = Vec::new();
     for (name, content) in [("key", record.key), ("value", record.value)] {
         if let Some(content) = content {
             fields.extend([Frame::BulkString(name.into()), Frame::BulkString(content.bytes)]);
         }
     }
+
     for (name, value) in record.headers {
         fields.push(Frame::BulkString(name.bytes));
         fields.push(value.map_or(Frame::Null, |value| Frame::BulkString(value.bytes)));

@@ -23,6 +23,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .front_end(tidelog_kafka::Kafka)
         .front_end(tidelog_http::Http::default())
         .front_end(RedisStreams { address: address.parse()? });
+
     for setting in settings {
         let (key, value) = setting.split_once('=').ok_or(USAGE)?;
         builder = builder.set(key, value);
@@ -31,6 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut server = builder.start().await.map_err(|error| error.to_string())?;
     println!("Redis clients: {address}; the command line: --profile {data_dir}/client.toml");
+
     let ended = tokio::select! {
         ended = server.ended() => ended,
         _ = tokio::signal::ctrl_c() => server.stop().await,

@@ -44,6 +44,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         };
         println!("{address}, delivery {}: {result}", job.deliveries);
     }
+
     client.close().await;
     Ok(())
 }

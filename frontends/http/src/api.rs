@@ -107,12 +107,14 @@ async fn answer(
     {
         return Ok(serve(state.observer).await);
     }
+
     let caller = HttpCaller::from_request_parts(&mut parts, &state).await?;
     match route.needs {
         Needs::Nothing => {}
         Needs::Viewing => drop(caller.viewing()?),
         Needs::Acting => drop(caller.acting()?),
     }
+
     let serve = match route.serve {
         Serve::Probe(serve) => return Ok(serve(state.observer).await),
         Serve::Call(serve) => serve,
@@ -120,6 +122,7 @@ async fn answer(
     let parameters =
         parameters(schema.get_or_init(|| schema::of_request(route.parameters)), &mut parts).await?;
     check_type(route, &caller, &parts.headers)?;
+
     let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(Problem::bug)?;
     let (body, bytes) = match route.body.filter(|_| route.parsing == Parsing::BySchema) {
         Some(describe) => (json_body(describe, &bytes)?, Bytes::new()),
@@ -140,6 +143,7 @@ fn check_type(route: &Route, caller: &HttpCaller, headers: &HeaderMap) -> Result
     if !is_refused || has_type(headers, JSON) {
         return Ok(());
     }
+
     let reason = format!("its `Content-Type` must be `{}`", if route.body.is_some() { JSON } else { BYTES });
     Err(Refusal::Malformed { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, reason })
 }
@@ -151,6 +155,7 @@ async fn parameters(schema: &Value, parts: &mut Parts) -> Result<Value, Problem>
     let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
     let Query(query) = query.map_err(|error| Problem::malformed(error.body_text()))?;
     let mut parameters = Map::new();
+
     for (name, text) in path.iter().chain(query.iter().map(|(name, text)| (name.as_str(), text.as_str()))) {
         if let Some(Value::Array(earlier)) = parameters.get_mut(name) {
             earlier.push(text.into());
@@ -158,6 +163,7 @@ async fn parameters(schema: &Value, parts: &mut Parts) -> Result<Value, Problem>
             return Err(Problem::malformed("it has a parameter twice"));
         }
     }
+
     let parameters = Value::Object(parameters);
     schema::check(schema, &parameters, "parameters").map_err(Problem::malformed)?;
     Ok(parameters)

@@ -79,11 +79,13 @@ fn session_of(
     {
         return Ok(Arc::clone(&open.session));
     }
+
     let proof = match (login, state.without_login) {
         (Some(known), _) => known.login.clone(),
         (None, WithoutLogin::Anonymous) => Login::Anonymous,
         (None, WithoutLogin::View | WithoutLogin::Nothing) => Login::Observer,
     };
+
     // The old session may count for the same principal.
     connection.session.send_replace(None);
     let session = Arc::new(state.clients.open(proof, (from, 0).into())?);
@@ -99,6 +101,7 @@ impl FromRequestParts<AdminState> for HttpCaller {
         if let Some(known) = parts.extensions.get::<Self>() {
             return Ok(known.clone());
         }
+
         let connection = parts.extensions.get::<Arc<Connection>>();
         let connection = connection.ok_or_else(|| Problem::bug("a request without a connection"))?;
         let from = client_address(connection.from, &parts.headers, &state.trusted_proxies);
@@ -112,6 +115,7 @@ impl FromRequestParts<AdminState> for HttpCaller {
             }),
             None => cookies(&parts.headers, &state.cookie).find_map(|secret| state.logins.of_browser(secret)),
         };
+
         let session = session_of(state, connection, from, login.as_ref())?;
         let caller =
             Self { state: state.clone(), from, connection: Arc::downgrade(connection), login, session };
@@ -124,7 +128,8 @@ impl FromRequestParts<AdminState> for HttpCaller {
 impl HttpCaller {
     /// Shows this caller in the list of connections.
     fn list(&self, connection: &Connection, headers: &HeaderMap) {
-        let (broker, address) = (&self.state.observer, (self.from, connection.port).into());
+        let broker = &self.state.observer;
+        let address = (self.from, connection.port).into();
         let listed = connection.listed.get_or_init(|| broker.list_connection(ClientProtocol::Http, address));
         listed
             .set_principal(self.name().map_or(Principal::Anonymous, |name| Principal::User(name.to_owned())));

@@ -67,6 +67,7 @@ pub(super) fn router() -> Router<AdminState> {
         .route(tidelog_server::tokens::RETURN_PATH, get(sign_on::finish))
         .route("/console/{page}", get(show).post(submit))
         .route("/console/live/{page}", get(follow));
+
     for (path, content_type, content) in ASSETS {
         router =
             router.route(path, get(move || async move { ([(header::CONTENT_TYPE, content_type)], content) }));
@@ -119,6 +120,7 @@ async fn submit(
         visit.caller.check_form(visit.fields.text("token"))?;
         change(&visit).await
     };
+
     match changed.await {
         Ok(Outcome::Go(address)) => Redirect::to(&address).into_response(),
         Ok(Outcome::GoWithCookie(address, cookie)) => {

@@ -49,6 +49,7 @@ impl Forms {
         if hash(token) != hash(&self.token(number)) {
             return false;
         }
+
         let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         if number < used.below || !used.numbers.insert(number) {
             return false;
@@ -78,6 +79,7 @@ mod tests {
         for token in &tokens[..10] {
             assert!(forms.redeem(token));
         }
+
         for token in &tokens[..10] {
             assert!(!forms.redeem(token), "also if it is no longer stored");
         }
@@ -87,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_changed_or_foreign_token_is_refused_and_uses_nothing_up() {
-        let (forms, others) = (Forms::new(1, 4), Forms::new(2, 4));
+        let forms = Forms::new(1, 4);
+        let others = Forms::new(2, 4);
         let token = forms.issue();
         let signature = token.split_once('.').unwrap().1;
         for forged in ["", "0", "0.", &format!("1.{signature}"), &format!("00.{signature}"), &others.issue()]

@@ -72,6 +72,7 @@ pub(super) async fn guard(State(state): State<AdminState>, request: Request, nex
     let has_token = request.headers().get(header::AUTHORIZATION).and_then(bearer).is_some();
     let accepts_tokens = state.observer.access().tokens().is_some();
     let mut response = pass(state, request, next).await.unwrap_or_else(Problem::into_response);
+
     // A browser would ask for the password itself, and send it from then on without any way to log out.
     let is_html = has_type(response.headers(), "text/html");
     if response.status() == StatusCode::UNAUTHORIZED && !is_browser && !is_html {
@@ -83,6 +84,7 @@ pub(super) async fn guard(State(state): State<AdminState>, request: Request, nex
             response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
     }
+
     for (name, value) in HEADERS {
         response
             .headers_mut()
@@ -100,6 +102,7 @@ async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Res
     if request.extensions().get::<LacksTls>().is_some() && !(is_probe && connection.from.is_loopback()) {
         return Err(Refusal::TlsNeeded.into());
     }
+
     hosts::check(&state, request.uri(), request.headers())?;
     check_site(request.method(), request.headers())?;
     if state.purpose == Purpose::Probes || request.extensions().get::<LacksTls>().is_some() {
@@ -108,11 +111,13 @@ async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Res
     if is_probe {
         return Ok(next.run(request).await);
     }
+
     // An append may wait for its quota. A client that gives it up will send it again.
     let is_append = request.method() == Method::POST && is_path_of_append(request.uri().path());
     // A take that outlives its client would lock jobs for nobody.
     let is_take = request.method() == Method::POST && request.uri().path().ends_with("/take");
-    let (is_change, worker) = (!request.method().is_safe() && !is_append && !is_take, state.worker.clone());
+    let is_change = !request.method().is_safe() && !is_append && !is_take;
+    let worker = state.worker.clone();
     let is_inline = request.method() == Method::POST
         && matches!(route_of_channel(request.uri().path()), Some("raw" | "batch"))
         && announced_bytes(request.headers()).is_some_and(|bytes| bytes <= INLINE_BYTES_MAX);
@@ -120,9 +125,11 @@ async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Res
         let late = |_| Err(Refusal::TooSlow { seconds: ANSWER_MAX.as_secs() }.into());
         timeout(ANSWER_MAX, answer(state, connection, request, next)).await.unwrap_or_else(late)
     };
+
     if is_inline {
         return answered.await;
     }
+
     // A read or an append ends if the client goes away. A change goes on, so that it is complete and leaves its event.
     let ended = if is_change {
         Some(worker.spawn(answered).await)
@@ -131,6 +138,7 @@ async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Res
         task.spawn_on(answered, &worker);
         task.join_next().await
     };
+
     match ended {
         Some(Ok(answer)) => answer,
         Some(Err(error)) if error.is_panic() => Err(Problem::bug(error)),
@@ -174,10 +182,12 @@ async fn answer(
             }
             Err(problem) => (LOGIN_BYTES_MAX, problem, None),
         };
+
         let mut share = caller.session().buffer_memory();
         let bytes = read_body(&parts.headers, &mut body, max, too_large, |bytes| share.resize(bytes)).await?;
         Ok::<_, Problem>((caller, bytes, share, place))
     };
+
     let (caller, bytes, _share, place) = match read.await {
         Ok(read) => read,
         Err(problem) => {
@@ -189,6 +199,7 @@ async fn answer(
             return Err(problem);
         }
     };
+
     let is_repeatable = parts.method.is_safe();
     let handled = next.run(Request::from_parts(parts, Body::from(bytes)));
     let response = caller.session().threads().run(std::pin::pin!(handled)).await;
@@ -199,6 +210,7 @@ async fn answer(
     if !has_type(response.headers(), "text/event-stream") {
         return counted(response, caller.session(), is_repeatable, place).await;
     }
+
     connection.place.begin_stream(state.places.take_for_stream(caller.name())?);
     Ok(relay(response, &caller))
 }
@@ -215,6 +227,7 @@ async fn counted(
     if body.is_end_stream() {
         return Ok(Response::from_parts(parts, body));
     }
+
     let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(Problem::bug)?;
     parts.headers.insert(header::CONTENT_LENGTH, bytes.len().into());
     let pieces = match session.answer(bytes) {
@@ -241,9 +254,11 @@ async fn read_body(
         if bytes > max {
             return Err(too_large.clone());
         }
+
         let reserved = reserve(wide(bytes.saturating_sub(LOGIN_BYTES_MAX)));
         reserved.map_err(|InUse { used, max, .. }| Problem::from(SessionError::TooManyBytes { used, max }))
     };
+
     let announced = announced_bytes(headers).unwrap_or(0);
     admit(announced)?;
     let read = async {
@@ -255,6 +270,7 @@ async fn read_body(
         }
         Ok(bytes)
     };
+
     timeout(BODY_MAX, read).await.unwrap_or_else(|_| {
         let reason = format!("its body is not complete after {} s", BODY_MAX.as_secs());
         Err(Refusal::Malformed { status: StatusCode::REQUEST_TIMEOUT, reason }.into())
@@ -266,7 +282,9 @@ fn relay(response: Response, caller: &HttpCaller) -> Response {
     let (mut parts, body) = response.into_parts();
     // That frees the place of the stream.
     parts.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    let ((sender, mut receiver), ended) = (mpsc::channel(1), caller.ended());
+
+    let (sender, mut receiver) = mpsc::channel(1);
+    let ended = caller.ended();
     let session = Arc::clone(caller.session());
     tokio::spawn(async move {
         let mut events = body.into_data_stream();
@@ -286,6 +304,7 @@ fn relay(response: Response, caller: &HttpCaller) -> Response {
             () = copy => {}
         }
     });
+
     let events = futures_util::stream::poll_fn(move |context| receiver.poll_recv(context));
     Response::from_parts(parts, Body::from_stream(events.map(Ok::<_, Infallible>)))
 }

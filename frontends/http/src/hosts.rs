@@ -49,6 +49,7 @@ fn is_known(host: &str, names: &BTreeSet<String>) -> bool {
     if let Some((address, port)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address.parse::<Ipv6Addr>().is_ok() && (port.is_empty() || is_port(port));
     }
+
     let name = without_port(host).to_ascii_lowercase();
     name == "localhost" || name.parse::<Ipv4Addr>().is_ok() || names.contains(&name)
 }

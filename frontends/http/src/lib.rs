@@ -84,6 +84,7 @@ impl Http {
         if let tidelog_wire::address::Host::Name(name) = configuration.advertised_admin(listening).host() {
             hosts.insert(name.as_str().to_ascii_lowercase());
         }
+
         let console = keys.oidc_console_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
         hosts.extend(console.as_ref().and_then(hyper::Uri::host).map(str::to_ascii_lowercase));
         let mut kafka = host.addresses.kafka.keys().map(|name| configuration.kafka_security(name));
@@ -122,6 +123,7 @@ impl FrontEnd for Http {
         if let Some(metrics) = metrics {
             running.push(AdminFrontEnd::start(&host.clients, metrics, public, Purpose::Probes)?);
         }
+
         Ok(Box::pin(async move {
             tokio::select! {
                 () = host.finishing() => {}
@@ -237,6 +239,7 @@ impl AdminFrontEnd {
             trusted_proxies,
             lost_log_lines,
         } = settings;
+
         let broker = Arc::clone(clients.observer());
         let connections_max = match purpose {
             Purpose::Everything => clients.limits().connections,
@@ -250,8 +253,10 @@ impl AdminFrontEnd {
             Purpose::Everything if tls.is_some() => WithoutLogin::Nothing,
             Purpose::Everything => return Err(io::Error::other(format!("{address} needs a certificate"))),
         };
+
         listener.set_nonblocking(true)?;
-        let (listener, worker) = (tokio::net::TcpListener::from_std(listener)?, Worker::start()?);
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let worker = Worker::start()?;
         // Browsers send a cookie to all ports of a host. With the prefix, they take it only from this host, over TLS.
         let prefix = if tls.is_some() { "__Host-" } else { "" };
         let state = AdminState {
@@ -270,6 +275,7 @@ impl AdminFrontEnd {
             observer: broker,
             clients,
         };
+
         let router = routes
             .fallback(api::unknown_path)
             .method_not_allowed_fallback(api::unknown_method)
@@ -277,6 +283,7 @@ impl AdminFrontEnd {
             .layer(DefaultBodyLimit::disable())
             .layer(axum::middleware::from_fn_with_state(state.clone(), guard::guard))
             .with_state(state);
+
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(
             listener::serve(listener, tls, router, connections_max, async { drop(stopped.await) }).boxed(),

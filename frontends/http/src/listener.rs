@@ -121,6 +121,7 @@ pub(super) async fn serve(
                 {
                     task.abort();
                 }
+
                 let connection = Arc::new(Connection::new(from));
                 let known = Arc::downgrade(&connection);
                 let answered = answer(stream, connection, tls.clone(), router.clone(), stopping.subscribe());
@@ -134,6 +135,7 @@ pub(super) async fn serve(
             }
         }
     }
+
     drop((listener, stopping));
     while connections.join_next().await.is_some() {}
 }
@@ -163,6 +165,7 @@ async fn open(
     if first != [TLS_HANDSHAKE] {
         return Some((Box::new(stream), Some(LacksTls)));
     }
+
     let accepted = Box::pin(tls.accept(stream)).await;
     let stream = accepted.inspect_err(|error| tracing::debug!(%error, "TLS of admin HTTP failed")).ok()?;
     Some((Box::new(stream), None))
@@ -182,7 +185,8 @@ async fn answer(
         _no_sender = stopping.changed() => return,
     };
     let Ok(Some((socket, lacks_tls))) = opened else { return };
-    let (router, own) = (TowerToHyperService::new(router), Arc::clone(&connection));
+    let router = TowerToHyperService::new(router);
+    let own = Arc::clone(&connection);
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&own));
         if let Some(lacks_tls) = lacks_tls {
@@ -190,6 +194,7 @@ async fn answer(
         }
         router.call(request)
     });
+
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_MAX)
@@ -207,6 +212,7 @@ async fn answer(
             serving.await
         }
     };
+
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to admin HTTP failed");
     }
@@ -226,10 +232,12 @@ mod tests {
     #[tokio::test]
     async fn a_flood_closes_its_own_connections_but_no_event_stream() {
         let from = |last| Arc::new(Connection::new(([10, 0, 0, last], 0).into()));
-        let (operator, flood) = (1, 2);
+        let operator = 1;
+        let flood = 2;
         let open = [operator, flood, flood, flood].map(from);
         let broker = Broker::new(NodeId(0), LIMITS, [].into(), Arc::default(), Effects::system());
         open[1].place.begin_stream(Places::new(&broker, 192).take_for_stream(None).unwrap());
+
         let known = |connection| (tokio::spawn(async {}).abort_handle(), Arc::downgrade(connection));
         let mut oldest_first: VecDeque<_> = open.iter().map(known).collect();
 

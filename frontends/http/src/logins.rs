@@ -193,6 +193,7 @@ impl Logins {
             attempt.succeed();
             return Ok(known);
         }
+
         let login = Box::pin(attempt.check(&password)).await?;
         // A parallel request may have logged in meanwhile.
         let known = match self.find(&id) {
@@ -250,10 +251,12 @@ impl Logins {
         } else {
             table.values().min_by_key(|other| other.began).filter(|_| table.len() >= LOGINS_MAX)
         };
+
         if let Some(oldest) = oldest.cloned() {
             table.remove(&oldest.id);
             oldest.is_over.send_replace(true);
         }
+
         table.insert(id, Arc::clone(&known));
         drop(table);
         tokio::spawn(Arc::clone(self).end_in_time(Arc::clone(&known)));

@@ -33,6 +33,7 @@ impl TimeoutSocket {
             self.stalled = None;
             return written;
         }
+
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL_MAX)));
         stalled
             .as_mut()
@@ -85,13 +86,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_reader_is_served_until_it_stops_reading() {
         let (near, mut far) = tokio::io::duplex(10);
-        let (mut socket, began) = (TimeoutSocket::new(Box::new(near)), Instant::now());
+        let mut socket = TimeoutSocket::new(Box::new(near));
+        let began = Instant::now();
         let reading = async {
             for _ in 0..5 {
                 tokio::time::sleep(STALL_MAX / 2).await;
                 far.read_exact(&mut [0; 10]).await.unwrap();
             }
         };
+
         let (written, ()) = tokio::join!(socket.write_all(&[0; 1000]), reading);
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(began.elapsed(), STALL_MAX / 2 * 5 + STALL_MAX);

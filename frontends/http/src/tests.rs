@@ -39,7 +39,8 @@ async fn a_node_is_alive_before_it_is_ready_and_ready_once_every_group_has_a_lea
     let answer = ask(served.address, "GET", "/readyz").await;
     assert_eq!((answer.status, parsed(&answer)["ready"].as_bool()), (200, Some(true)));
 
-    let (alone, node) = (serve(), TestNode::start_without_quorum().await);
+    let alone = serve();
+    let node = TestNode::start_without_quorum().await;
     alone.broker.attach(node.handle());
     let answer = ask(alone.address, "GET", "/readyz").await;
     assert_eq!(answer.status, 503);
@@ -48,8 +49,10 @@ async fn a_node_is_alive_before_it_is_ready_and_ready_once_every_group_has_a_lea
 
 #[tokio::test]
 async fn the_cluster_view_names_nodes_groups_and_their_members() {
-    let (served, node) = (serve(), TestNode::start().await);
+    let served = serve();
+    let node = TestNode::start().await;
     served.broker.attach(node.handle());
+
     let new = NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
     served.broker.channels().create_channel(new).await.unwrap();
     let view = parsed(&ask(served.address, "GET", "/v1/cluster").await);
@@ -65,11 +68,14 @@ async fn the_cluster_view_names_nodes_groups_and_their_members() {
 /// Each sample occurs once and belongs to a family. Each family has one line with its type.
 #[tokio::test]
 async fn the_metrics_page_keeps_the_text_format() {
-    let (served, node) = (serve(), TestNode::start().await);
+    let served = serve();
+    let node = TestNode::start().await;
     served.broker.attach(node.handle());
+
     let answer = ask(served.address, "GET", "/metrics").await;
     assert!(answer.head.contains(&PROMETHEUS.to_ascii_lowercase()), "{}", answer.head);
-    let (mut families, mut samples) = (BTreeSet::new(), BTreeSet::new());
+    let mut families = BTreeSet::new();
+    let mut samples = BTreeSet::new();
     for line in answer.body.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let name = rest.split(' ').next().unwrap();
@@ -84,6 +90,7 @@ async fn the_metrics_page_keeps_the_text_format() {
             assert!(samples.insert(sample), "{sample} is there twice");
         }
     }
+
     for family in [
         "tidelog_appends_total",
         "tidelog_append_bytes_total",
@@ -109,12 +116,14 @@ async fn the_openapi_document_has_each_route_with_its_parameters_and_all_schemas
     let described =
         document["paths"].as_object().unwrap().values().map(|path| path.as_object().unwrap().len());
     assert_eq!(described.sum::<usize>(), ROUTES.len());
+
     for route in ROUTES {
         let parameters =
             document["paths"][route.path][route.method.to_lowercase()]["parameters"].as_array().unwrap();
         let in_path = parameters.iter().filter(|parameter| parameter["in"] == "path").count();
         assert_eq!(in_path, route.path.matches('{').count(), "{}", route.path);
     }
+
     for rest in answer.body.split(r##""$ref":"#"##).skip(1) {
         let pointer = rest.split('"').next().unwrap();
         assert!(document.pointer(pointer).is_some(), "{pointer} does not exist");
@@ -135,11 +144,13 @@ async fn an_unknown_path_or_method_names_the_known_ones() {
 async fn the_listener_for_probes_has_nothing_else_and_needs_no_login() {
     let node = TestNode::start().await;
     let (listener, address) = client::bound("0.0.0.0");
-    let (broker, routes) = (node.broker(tidelog_broker::test_node::LIMITS), api::router(Purpose::Probes));
+    let broker = node.broker(tidelog_broker::test_node::LIMITS);
+    let routes = api::router(Purpose::Probes);
     let _front_end =
         AdminFrontEnd::serve(clients(&broker), listener, AdminSettings::default(), Purpose::Probes, routes)
             .unwrap();
     let headers = "Host: any.example\r\nAuthorization: Bearer of-a-scraper\r\n";
+
     for path in ["/healthz", "/readyz", "/metrics"] {
         assert_eq!(ask_as(headers, address, "GET", path).await.status, 200, "{path}");
     }
@@ -165,6 +176,7 @@ async fn a_request_whose_headers_do_not_end_is_given_up() {
     let served = serve();
     let mut stream = TcpStream::connect(served.address).await.unwrap();
     stream.write_all(b"GET /healthz HTTP/1.1\r\n").await.unwrap();
+
     let mut pace = tokio::time::interval(Duration::from_secs(1));
     let begun = tokio::time::Instant::now();
     let mut answer = Vec::new();
@@ -185,6 +197,7 @@ async fn idle_connections_do_not_block_a_health_check() {
     for _ in 0..CONNECTIONS_MAX + 10 {
         silent.push(TcpStream::connect(served.address).await.unwrap());
     }
+
     assert_eq!(ask(served.address, "GET", "/healthz").await.status, 200);
     // The newest of them is still served, so the node did not wait for their headers.
     let mut newest = silent.pop().unwrap();

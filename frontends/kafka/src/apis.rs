@@ -86,25 +86,30 @@ pub(super) async fn begin(
     mut admission: Admission,
 ) -> Result<(ApiKey, Later<Reply>), Broken> {
     let header = decode_header(&frame)?;
-    let (api, version) = (header.api, header.version);
+    let api = header.api;
+    let version = header.version;
     if !is_served(api) {
         return Err(DecodeError::Unsupported { api: api.number(), version }.into());
     }
+
     client.listed.set_client_id(header.client_id.as_deref().unwrap_or_default());
     let request = decode_request(frame)?;
     let named = named(&request);
     if !u32::try_from(named).is_ok_and(|named| named <= PARTITIONS_MAX) {
         return Err(Broken::NamesTooMuch(named));
     }
+
     let client = Arc::clone(client);
     if let Request::Produce(request) = request {
         if let Admission::Admitted(admitted) = &mut admission {
             admitted.settle_produce();
         }
+
         let is_silent = request.acks == produce::ACKS_NONE;
         if is_silent && !matches!(admission, Admission::Free) {
             client.is_held.store(true, Ordering::Relaxed);
         }
+
         let is_held = is_silent && client.is_held.load(Ordering::Relaxed);
         let answer = produce::begin(&client, &header, request, is_held).await;
         let later = Box::pin(async move {
@@ -123,6 +128,7 @@ pub(super) async fn begin(
         });
         return Ok((api, later));
     }
+
     let later = Box::pin(async move {
         if let Request::Fetch(mut request) = request {
             throttling::limit(client.session.meter(), &admission, &mut request);
@@ -258,7 +264,9 @@ answers! {
 
 /// Passes a request without record batches to the table that has its API. `None` if the API is not served.
 async fn dispatch(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
-    let (broker, api, version) = (client.broker(), request.api(), header.version);
+    let broker = client.broker();
+    let api = request.api();
+    let version = header.version;
     if APIS.contains(&api) {
         return Box::pin(answer(client, version, request)).await;
     }
@@ -268,12 +276,14 @@ async fn dispatch(client: &Client, header: &RequestHeader, request: Request) -> 
     if transactions::APIS.contains(&api) {
         return Box::pin(transactions::answer(broker, &client.transactions, version, request)).await;
     }
+
     let host = format!("/{}", client.from.ip());
     let address_of = |node| brokers::address_of(client, node);
     let info = ClientInfo { id: header.client_id.as_deref().unwrap_or_default(), host: &host };
     if share::APIS.contains(&api) {
         return Box::pin(share::answer(client, request, info)).await;
     }
+
     let mut response = groups::answer(broker, version, request, info, address_of).await;
     if let Some(Response::OffsetFetch(offsets)) = &mut response
         && client.is_librdkafka.load(Ordering::Relaxed)

@@ -25,7 +25,8 @@ fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<NodeEndpoint> {
         let addresses: ByListener<Address> = node.kafka.as_deref()?.parse().ok()?;
         let address = addresses.get(listener)?;
         let host = host_of(address);
-        let (node_id, port) = (i32::try_from(node.node.get()).ok()?, i32::from(address.port()));
+        let node_id = i32::try_from(node.node.get()).ok()?;
+        let port = i32::from(address.port());
         Some(NodeEndpoint { node_id, host, port, rack: node.zone.clone() })
     });
     reachable.collect()
@@ -73,6 +74,7 @@ pub(super) fn endpoints<'a>(
     if named.is_empty() {
         return Vec::new();
     }
+
     let nodes = client.broker().cluster().metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
     reachable(&nodes, &client.listener.name)
         .into_iter()
@@ -104,6 +106,7 @@ mod tests {
         let new =
             NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
         broker.channels().create_channel(new).await.unwrap();
+
         let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
         let late = ProposeError::NotLeader { group: GROUP, leader: NodeId(7) }.into();
         let hint = leader_hint(&broker, Some(log), &late);

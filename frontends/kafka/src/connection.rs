@@ -269,7 +269,9 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
-    let (from, shared) = (arrival.from, Arc::clone(&arrival.shared));
+
+    let from = arrival.from;
+    let shared = Arc::clone(&arrival.shared);
     let served = async {
         match arrival.listener.tls.clone() {
             Some(credentials) => Box::pin(serve_encrypted(stream, &credentials, arrival)).await,
@@ -280,12 +282,14 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
             }
         }
     };
+
     // An error in an answer would not help: clients keep asking a node for as long as it answers.
     let ended = tokio::select! {
         biased;
         () = seldom(shared.observer.cut_off()) => Err(Broken::CutOff.into()),
         ended = served => ended,
     };
+
     match ended {
         Ok(()) | Err(End::Gone) => {}
         // The client has done nothing wrong, and the node logs the cause once.
@@ -334,6 +338,7 @@ async fn serve_encrypted(
             }
         }
     });
+
     let accepting = async {
         handshake.await.map_err(|error: HandshakeError| match error {
             HandshakeError::Certificate(reason) => End::Denied(Denied::Certificate(reason)),
@@ -341,6 +346,7 @@ async fn serve_encrypted(
             HandshakeError::Gone => End::Gone,
         })
     };
+
     let (stream, user) = enter(&arrival, accepting).await?;
     let mut stream = &Layered::new(stream, |stream| stream.get_ref().0);
     let certified = user.map(|user| Login::Certificate {
@@ -349,6 +355,7 @@ async fn serve_encrypted(
         authority: Authority::Listener(credentials.clone()),
     });
     let ended = converse(stream, stream, arrival, certified).await;
+
     // Without this, some clients report that the connection was cut off.
     drop(timeout(FAREWELL_MAX, stream.shutdown()).await);
     ended
@@ -395,10 +402,12 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let login = identify(&arrival, &mut read, &mut out, &mut software, certified).await?;
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
+
     let token =
         if let Login::RenewedToken(token) = &login { Some(Box::new(TokenSession::new(token))) } else { None };
     let client = Arc::new(Client::open(shared, listener, login, from)?);
     client.introduce(&software);
+
     let (queue, unanswered) = mpsc::channel(limits.requests);
     let mut throttle = Throttle::new(client.shared.draining.clone());
     let reading = async {
@@ -411,6 +420,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
             ended => ended,
         }
     };
+
     let mut writing = pin!(write_answers(&client, out, unanswered));
     let mut ended = pin!(seldom(client.session.ended()));
     tokio::select! {
@@ -442,6 +452,7 @@ async fn read_requests<R: Socket>(
     let threads = client.session.threads();
     let is_crowded = || client.shared.clients.free_places() <= limits.connections / 4;
     let is_crowded = client.broker().limited_client().is_none().then_some(is_crowded);
+
     // Fails if the answers have ended, which reports the reason. Nobody else sends, so the slot stays free.
     while queue.reserve().await.is_ok() {
         // A timer that only gets later stays where it is in tokio's wheel.
@@ -453,10 +464,12 @@ async fn read_requests<R: Socket>(
             () = throttle.drained() => return Ok(()),
             () = &mut idle => return Err(End::Gone),
         };
+
         if !is_next {
             client.has_closed.send_replace(true);
             return Ok(());
         }
+
         let bytes = read.size(limits.bytes).await?;
         let arrived = if session.is_some() { Some(arrival_of_head(&mut read, bytes).await?) } else { None };
         let begin_answer = async {
@@ -472,9 +485,11 @@ async fn read_requests<R: Socket>(
             share = take_memory(client, &mut read, bytes) => share.map_err(Broken::Holding)?,
             () = &mut finished => return Ok(()),
         };
+
         if let Some((session, arrived)) = session.as_mut().zip(arrived) {
             session.note_wait(arrived.elapsed());
         }
+
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker().counts().kafka_requests.inc();
         let received = Instant::now();
@@ -484,6 +499,7 @@ async fn read_requests<R: Socket>(
             Box::pin(pass_on(intercepted, received, share, &queue, &mut read)).await?;
             continue;
         }
+
         // Boxed, so that an idle connection keeps no space for its state.
         let (api, reply) = threads.run(Box::pin(apis::begin(client, frame, admission)).as_mut()).await?;
         let reply = threads.run_later(match &session {
@@ -525,6 +541,7 @@ async fn pass_on<R: Socket>(
         let answer = Outgoing::Answer(Pending { reply, api, received, _share: share });
         queue.send(answer).await.map_err(|_| End::Gone)?;
     }
+
     let Some(end) = end else { return Ok(()) };
     let (sender, closed) = oneshot::channel();
     queue.send(Outgoing::Close(sender)).await.map_err(|_| End::Gone)?;
@@ -551,6 +568,7 @@ async fn write_answers<W: AsyncWrite + Unpin>(
                 next
             }
         };
+
         out.outlives_client = pipeline.cannot_retry();
         let next = match next {
             Outgoing::Answer(next) => next,
@@ -565,12 +583,14 @@ async fn write_answers<W: AsyncWrite + Unpin>(
                 continue;
             }
         };
+
         let reply = out.flush_unless_ready(next.reply).await?;
         broker.counts().observe_request("kafka", next.api.name(), next.received.elapsed());
         // After a pause of the process, a request may be faster than the timer that ends the connection.
         if broker.is_cut_off() {
             return Err(Broken::CutOff.into());
         }
+
         let must_leave = || is_misdirected.load(Ordering::Relaxed) || *shared.draining.borrow();
         match reply {
             Reply::Send(answer, budget) => out.put(answer, budget).await?,

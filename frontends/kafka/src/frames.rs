@@ -85,6 +85,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if let Some(share) = share.filter(|_| !frame.is_empty()) {
             share.note_missing(bytes - frame.len());
         }
+
         while frame.len() < bytes {
             let rest = u64::try_from(bytes - frame.len()).unwrap_or(u64::MAX);
             let mut rest = (&mut self.read).take(rest);
@@ -153,12 +154,14 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         if std::mem::take(&mut self.is_begun) {
             answer.first_mut().filter(|first| first.starts_with(&[0])).ok_or(End::Gone)?.advance(1);
         }
+
         let bytes: usize = answer.iter().map(Bytes::len).sum();
         if self.collected.len() + bytes <= COLLECTED_BYTES_MAX {
             answer.iter().for_each(|part| self.collected.extend_from_slice(part));
             self.budgets.extend(budget);
             return Ok(());
         }
+
         self.flush().await?;
         answer.retain(|part| !part.is_empty());
         self.send(Parts(answer.into())).await?;
@@ -186,7 +189,8 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 
     async fn send(&mut self, mut bytes: Parts) -> Result<(), End> {
-        let (write, stall) = (&mut self.write, self.limits.stall);
+        let write = &mut self.write;
+        let stall = self.limits.stall;
         let sent = async {
             while !bytes.0.is_empty() {
                 match timeout(stall, poll_fn(|context| bytes.poll_write(context, write))).await {
@@ -198,6 +202,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             // TLS may keep the end of an answer. TCP has nothing to do here.
             Ok(write.flush().await?)
         };
+
         match timeout(self.limits.answer_longest(), sent).await {
             Ok(Err(End::Gone)) if self.outlives_client => Ok(()),
             Ok(sent) => sent,
@@ -266,11 +271,13 @@ mod tests {
         let session = clients.open(Login::Observer, ([127, 0, 0, 1], 1).into()).unwrap();
         let [mut held, mut next] = [(); 2].map(|()| session.response_memory());
         held.grow(5_000).await;
+
         let mut answer = vec![Bytes::from(vec![0_u8; 5_000])];
         let held = held.attach_to(&mut answer);
         let mut out = Outbox::new(tokio::io::sink(), LIMITS);
         out.put(answer, held).await.unwrap();
         assert_eq!(next.reserve_spare(1), 0);
+
         out.flush().await.unwrap();
         assert_eq!(next.reserve_spare(1), 1);
         assert!(!out.collected.try_reclaim(5_000));
@@ -279,7 +286,8 @@ mod tests {
     /// Regression: the next request of a client that did not read stood still, and kept its principal's turn.
     #[tokio::test(start_paused = true)]
     async fn the_next_request_continues_while_the_client_does_not_read() {
-        let ((write, _client), mut has_ended) = (tokio::io::duplex(1), false);
+        let (write, _client) = tokio::io::duplex(1);
+        let mut has_ended = false;
         let mut out = Outbox::new(write, LIMITS);
         out.put(vec![Bytes::from_static(b"an earlier answer")], None).await.unwrap();
         let next = tokio::task::yield_now().map(|()| has_ended = true);

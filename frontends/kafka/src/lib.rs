@@ -91,6 +91,7 @@ impl FrontEnd for Kafka {
             name,
             socket,
         });
+
         let keys = &host.configuration.settings;
         let settings = KafkaSettings {
             auto_create: keys.kafka_auto_create,
@@ -98,6 +99,7 @@ impl FrontEnd for Kafka {
             replicas_min: u32::try_from(keys.kafka_replicas_min).unwrap_or(u32::MAX),
             queued_logins: host.capacity.queued_logins(),
         };
+
         let mut running = KafkaFrontEnd::start(Arc::clone(&host.clients), sockets.collect(), settings)?;
         let mut delay = host.delay_stop();
         Ok(Box::pin(async move {
@@ -229,6 +231,7 @@ impl KafkaSocket {
                 "a listener with TLS has no certificate",
             ));
         }
+
         let listener = Listener { name, security, tls, is_local: address.ip().is_loopback() };
         Ok((Arc::new(listener), address, tokio::net::TcpListener::from_std(socket)?))
     }
@@ -285,6 +288,7 @@ async fn accept(
     while shared.observer.is_cut_off() && Instant::now() < deadline && !*finishing.borrow() {
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
+
     let mut connections = JoinSet::new();
     let accepting = async {
         while accept_until_pause(&socket, &listener, &shared, &mut connections).await == Pause::CutOff {
@@ -292,6 +296,7 @@ async fn accept(
         }
         drop(socket);
     };
+
     tokio::select! {
         biased;
         _ = finishing.wait_for(|finishing| *finishing) => {}
@@ -352,6 +357,7 @@ async fn admit(
         }
         return;
     };
+
     broker.counts().kafka_connections_opened.inc();
     let login_until = Instant::now() + shared.clients.limits().hello;
     Box::pin(connection::serve(stream, Arrival { from, listener, shared, entering, login_until })).await;
@@ -368,10 +374,12 @@ async fn take_places(
     if listener.security == Security::Plaintext {
         return Some((shared.clients.accept()?, None));
     }
+
     let entering = match shared.login_limiter.enter(from.ip()) {
         Some(place) => place,
         None => {
-            let (_waiting, mut finishing) = (shared.queue.enter(from.ip())?, shared.finishing.subscribe());
+            let _waiting = shared.queue.enter(from.ip())?;
+            let mut finishing = shared.finishing.subscribe();
             tokio::select! {
                 place = tokio::time::timeout(QUEUE_MAX, shared.login_limiter.wait(from.ip())) => place.ok()?,
                 _ = finishing.wait_for(|finishing| *finishing) => return None,

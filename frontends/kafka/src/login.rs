@@ -151,7 +151,8 @@ impl Login {
             {
                 return None;
             }
-            (*is_known, challenge.keys) = (found.is_known, found.keys);
+            *is_known = found.is_known;
+            challenge.keys = found.keys;
         }
         Some(self)
     }
@@ -174,7 +175,8 @@ impl Login {
             }
             Self::Chosen(Mechanism::Scram(hash)) => {
                 let first = ClientFirst::parse(message)?;
-                let (user, found) = (first.user.clone(), users.find(&first.user, hash));
+                let user = first.user.clone();
+                let found = users.find(&first.user, hash);
                 let (challenge, message) = first.challenge(found.keys, &format!("{random:032x}"));
                 let login = Self::Challenged { user, is_known: found.is_known, challenge };
                 return Ok(Next::Answer { login, message });
@@ -207,6 +209,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let mut login = Login::Begun;
     let mut knows_all_users = true;
     let mut expects_bare = false;
+
     for _ in 0..REQUESTS_MAX {
         let (envelope, request) = receive(&shared.observer, read, expects_bare).await?;
         match (&envelope, request) {
@@ -222,6 +225,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                 if matches!(chosen, Ok(Login::Chosen(Mechanism::Bearer))) {
                     bearer::check_keys(&shared.observer).await?;
                 }
+
                 // Another node may have added the user a moment ago.
                 knows_all_users = chosen.is_ok() && shared.observer.catch_up_catalogue().await;
                 send(out, &envelope, &Response::SaslHandshake(response)).await?;
@@ -244,10 +248,12 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                     let again = login.refreshed(&users).ok_or(Broken::UnknownUsers)?;
                     next = again.next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
                 }
+
                 // The node may know removed users and old passwords.
                 if shared.observer.is_cut_off() {
                     return Err(Broken::CutOff.into());
                 }
+
                 match next {
                     Ok(Next::Answer { login: next, message }) => {
                         send(out, &envelope, &accepted(message)).await?;
@@ -287,6 +293,7 @@ async fn receive<R: AsyncRead + Unpin>(
     if !read.is_next().await? {
         return Err(End::Gone);
     }
+
     let bytes = read.size(KAFKA_FRAME_BYTES_BEFORE_LOGIN).await?;
     let frame = read.body(bytes, None).await?;
     broker.counts().kafka_requests.inc();
@@ -294,6 +301,7 @@ async fn receive<R: AsyncRead + Unpin>(
         let request = SaslAuthenticateRequest { auth_bytes: Secret(frame) };
         return Ok((Envelope::Bare, Request::SaslAuthenticate(request)));
     }
+
     let header = decode_header(&frame).map_err(Broken::from)?;
     // Before the decoder sees the request.
     if !apis::BEFORE_LOGIN.contains(&header.api) {

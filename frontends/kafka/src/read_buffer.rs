@@ -47,6 +47,7 @@ impl<R: AsyncRead + Unpin> ReadBuffer<R> {
             if polled.is_pending() && self.bytes.capacity() > KEPT_BYTES_MAX {
                 self.bytes = Vec::new();
             }
+
             ready!(polled)?;
             self.bytes.extend_from_slice(arrived.filled());
         }
@@ -86,12 +87,15 @@ mod tests {
         let (mut client, socket) = tokio::io::duplex(64 << 10);
         let sent: Vec<u8> = (0..=250).cycle().take(30_000).collect();
         client.write_all(&sent).await.unwrap();
-        let (mut read, mut found) = (ReadBuffer::new(socket), Vec::new());
+
+        let mut read = ReadBuffer::new(socket);
+        let mut found = Vec::new();
         for bytes in [4, 20_000, 6_000, 3_996] {
             let mut piece = vec![0_u8; bytes];
             read.read_exact(&mut piece).await.unwrap();
             found.append(&mut piece);
         }
+
         assert_eq!(found, sent);
         assert!(poll_fn(|context| read.poll_fill(context)).now_or_never().is_none());
         assert_eq!(read.bytes.capacity(), 0);

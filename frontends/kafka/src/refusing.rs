@@ -29,6 +29,7 @@ pub(super) async fn while_cut_off(socket: TcpListener, address: SocketAddr, shar
             sleep(LOOK_EVERY).await;
             reserved = reserved.or_else(|_| reserve(address));
         }
+
         match reserved.and_then(listen) {
             Ok(socket) => return socket,
             Err(error) => {

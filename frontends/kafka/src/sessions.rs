@@ -149,6 +149,7 @@ impl Sessions {
         if !(IMPLICIT_PARTITIONS_MIN..=held + free).contains(&wide(named)) {
             return None;
         }
+
         let mut session =
             last.unwrap_or_else(|| self.empty(broker, Kind::Implicit { requests: 0 }, version, request));
         session.replace(request, named).then_some(session)
@@ -195,6 +196,7 @@ impl Session {
         if request.session_epoch != epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
+
         self.kind = Kind::Incremental { id, epoch: epoch.checked_add(1).unwrap_or(1) };
         if self.update(request) { Ok(self) } else { Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND) }
     }
@@ -237,6 +239,7 @@ impl Session {
                 }
             }
         }
+
         if self.len() > named {
             let dropped = self.partitions.iter().flat_map(|(topic, partitions)| {
                 let dropped = partitions.iter().filter(|(_, cached)| cached.named_by != number);
@@ -295,11 +298,13 @@ impl Session {
         let end = if self.isolation == Isolation::Committed { last_stable_offset } else { high_watermark };
         let has_moved = std::mem::replace(&mut cached.ends, ends) != ends;
         let has_records = !data.records.0.is_empty();
+
         // Not the offset that the client has asked for: those before the end may have no records.
         let is_idle = !has_records && offset(next.get()) >= end;
         if is_idle && self.watch.add(key.clone(), log, next, self.isolation) {
             self.active.remove(key);
         }
+
         match self.kind {
             Kind::Incremental { .. } => has_records || has_moved,
             // Each response has the ends. If they ended the wait, a client that names other partitions each time
@@ -333,6 +338,7 @@ mod tests {
             let request = FetchRequest { topics: vec![topic], ..Default::default() };
             sessions.open(&own.serve_as(Principal::User(user.to_owned())), 12, &request)
         };
+
         let held: Vec<_> = (0..7).filter_map(|_| open("eve")).collect();
         assert_eq!(held.len(), 6);
         assert!(open("bob").is_some());

@@ -70,7 +70,8 @@ impl ShareSessions {
         group: &str,
         member: &str,
     ) -> Result<Arc<ShareSession>, BrokerError> {
-        let (worker, principal) = (broker.queues().session(group, member)?, broker.limited_client());
+        let worker = broker.queues().session(group, member)?;
+        let principal = broker.limited_client();
         let key = (principal.cloned(), group.to_owned(), member.to_owned());
         let state =
             State { epoch: Some(OPEN + 1), partitions: BTreeSet::new(), share: self.budget.share(principal) };
@@ -78,6 +79,7 @@ impl ShareSessions {
             *lock(&known.state) = state;
             return Ok(known);
         }
+
         let session = Arc::new(ShareSession {
             worker,
             key: key.clone(),
@@ -102,6 +104,7 @@ impl ShareSessions {
                 "this node has no session of the member: open one".to_owned(),
             )
         };
+
         let session = self
             .find(&(broker.limited_client().cloned(), group.to_owned(), member.to_owned()))
             .ok_or_else(unknown)?;
@@ -111,6 +114,7 @@ impl ShareSessions {
             let message = format!("session epoch {epoch}, expected {expected}: open the session again");
             return Err((ErrorCode::INVALID_SHARE_SESSION_EPOCH, message));
         }
+
         state.epoch = (epoch != CLOSE).then(|| epoch.checked_add(1).unwrap_or(OPEN + 1));
         drop(state);
         Ok(session)
@@ -127,6 +131,7 @@ impl ShareSession {
         let mut state = lock(&self.state);
         state.partitions.extend(added);
         forgotten.for_each(|partition| _ = state.partitions.remove(&partition));
+
         let count = wide(state.partitions.len());
         if state.share.resize(count).is_err() {
             state.close();
@@ -150,7 +155,8 @@ impl ShareSession {
 
 impl State {
     fn close(&mut self) {
-        (self.epoch, self.partitions) = (None, BTreeSet::new());
+        self.epoch = None;
+        self.partitions = BTreeSet::new();
         _ = self.share.resize(0);
     }
 }

@@ -113,6 +113,7 @@ impl Throttle {
         if !meter.has_quotas() {
             return Ok(Admission::Free);
         }
+
         let head = read.peek(bytes.min(HEAD_BYTES)).await?;
         let Some((api, client_id)) = header(head) else { return Ok(Admission::Free) };
         let admitted = if api == ApiKey::Fetch || api == ApiKey::ShareFetch {
@@ -122,9 +123,11 @@ impl Throttle {
         } else if api != ApiKey::Produce {
             None
         } else if let Some(client_timeout) = producer_timeout(head) {
-            let (arrived, hold_max) = (Instant::now(), client_timeout + OVERDUE_MAX);
+            let arrived = Instant::now();
+            let hold_max = client_timeout + OVERDUE_MAX;
             let continued = self.backlog.filter(|(_, last)| arrived.duration_since(*last) <= BACKLOG_GAP_MAX);
             let began = continued.map_or(arrived, |(began, _)| began);
+
             // librdkafka waits for twice its timeout. A client that is still there has sent the request later.
             let backlog = arrived.duration_since(began);
             let backlog = if backlog < client_timeout * 5 / 2 { backlog } else { Duration::ZERO };
@@ -133,11 +136,14 @@ impl Throttle {
                 meter.admit_timed_produce(Some(&client_id), bytes, client_timeout, backlog),
             )
             .await;
-            let (admitted, waited) = (turn.map_err(|_| Broken::OverQuota(hold_max))?, arrived.elapsed());
+            let admitted = turn.map_err(|_| Broken::OverQuota(hold_max))?;
+            let waited = arrived.elapsed();
+
             self.held = self.held.saturating_add(waited);
             if admitted.is_some() && waited >= BACKLOG_WAIT_MIN {
                 self.backlog = Some((began, Instant::now()));
             }
+
             // After a short wait, the check would cost more time than the quota.
             if waited >= RESET_WAIT && self.held >= PATIENCE_MIN.min(client_timeout / 2) {
                 begin_answer.await?;
@@ -145,13 +151,15 @@ impl Throttle {
             }
             admitted
         } else {
-            let (draining, turn) = (self.draining.subscribe(), meter.admit_produce(Some(&client_id), bytes));
+            let draining = self.draining.subscribe();
+            let turn = meter.admit_produce(Some(&client_id), bytes);
             let draining = self.delays_stop.insert(draining);
             let admitted = tokio::select! {
                 biased;
                 admitted = turn => admitted,
                 () = released(draining, is_crowded) => return Ok(Admission::Released),
             };
+
             if admitted.is_none() {
                 self.delays_stop = None;
             }
@@ -212,6 +220,7 @@ fn producer_timeout(head: &[u8]) -> Option<Duration> {
         (3..9, [0, 1..=u8::MAX, ..]) | (9.., [0, 2..=u8::MAX, ..]) => return Some(TIMEOUT_DEFAULT),
         (_, _) => return None,
     };
+
     let (acks, rest) = terms.split_first_chunk::<2>()?;
     let timeout_ms = u64::try_from(i32::from_be_bytes(*rest.first_chunk()?)).unwrap_or(0);
     (*acks != [0, 0]).then(|| Duration::from_millis(timeout_ms).max(TIMEOUT_MIN))
@@ -297,6 +306,7 @@ mod tests {
         let node = TestNode::start().await;
         let own = node.broker(LIMITS);
         set_quota(&own, ANONYMOUS, Rates { produce: Some(1), consume: None }).await;
+
         let meter = own.serve_as(Principal::Anonymous).access().meter();
         let _debt = meter.admit_produce(None, 1 << 20).await;
         let frame = encode_request(9, 7, None, &Request::Produce(ProduceRequest::default()));
@@ -306,11 +316,13 @@ mod tests {
             let mut throttle = Throttle::new(watch::Sender::new(false));
             throttle.admit(&meter, &mut read, frame.len() - 4, async { Ok(()) }, is_crowded).await
         };
+
         assert!(matches!(admit(Some(true)).now_or_never(), Some(Ok(Admission::Released))));
         let mut waiting = Box::pin(admit(Some(false)));
         let mut of_tenant = Box::pin(admit(None));
         assert!((&mut of_tenant).now_or_never().is_none());
         assert!((&mut waiting).now_or_never().is_none());
+
         tokio::time::pause();
         tokio::time::advance(UNANSWERED_HOLD_MAX).await;
         tokio::time::resume();
@@ -325,6 +337,7 @@ mod tests {
         let node = TestNode::start().await;
         let own = node.broker(LIMITS);
         set_quota(&own, ANONYMOUS, Rates { produce: Some(1_000), consume: None }).await;
+
         let meter = own.serve_as(Principal::Anonymous).access().meter();
         let _debt = meter.admit_produce(None, 2_500).await;
         let request = Request::Produce(ProduceRequest { acks: -1, timeout_ms: 30_000, ..Default::default() });
@@ -344,7 +357,8 @@ mod tests {
         for acks in [0, 1] {
             let request = Request::Produce(ProduceRequest { acks, ..ProduceRequest::default() });
             let frame = encode_request(9, 7, None, &request);
-            let (mut read, bytes) = (FrameReader::new(&frame[4..], TIMEOUT_DEFAULT), frame.len() - 4);
+            let mut read = FrameReader::new(&frame[4..], TIMEOUT_DEFAULT);
+            let bytes = frame.len() - 4;
             read.peek(bytes).await.unwrap();
             assert_eq!(is_unanswered(&mut read, bytes).await, acks == 0);
             assert_eq!(read.body(bytes, None).await.unwrap(), &frame[4..]);

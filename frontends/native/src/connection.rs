@@ -128,6 +128,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
             return;
         }
     };
+
     let counts = shared.clients.observer().counts();
     let identified = if connection.peer_identity().is_some() {
         certified(&connection, &shared).map(|login| (login, None))
@@ -135,6 +136,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         let logged_in = Box::pin(login::log_in(&connection, from.ip(), &shared)).await;
         logged_in.map(|(login, greeting)| (login, Some(greeting)))
     };
+
     let (login, greeting) = match identified {
         Ok(identified) => identified,
         // A client that looks for one node leaves the others after their handshake.
@@ -144,6 +146,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
             return close(&connection, code, &reason);
         }
     };
+
     let holder = login.principal().map_or_else(|| "a node".to_owned(), |principal| principal.to_string());
     let peer = match shared.clients.open(login, from) {
         Ok(session) => Arc::new(Peer::new(connection.clone(), from, session, Arc::clone(&shared))),
@@ -152,6 +155,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
             return close(&connection, CLOSE_NOT_GREETED, &error.to_string());
         }
     };
+
     counts.connections_opened.inc();
     let listed = peer.session.broker().list_connection(ClientProtocol::Native, from);
     tracing::debug!(%from, %holder, "a native connection is open");
@@ -251,6 +255,7 @@ async fn greet(
     };
     let Some(Greeting { hello, mut send, mut reader }) = greeting else { return Ok(None) };
     listed.set_software(&hello.client);
+
     let Some(identity) = peer.shared.clients.observer().identity() else {
         close(&peer.connection, CLOSE_NOT_GREETED, "this node is not ready yet: retry shortly");
         return Ok(None);
@@ -267,6 +272,7 @@ async fn greet(
             });
         }
     };
+
     let welcome = Welcome {
         version,
         cluster: identity.cluster,
@@ -276,6 +282,7 @@ async fn greet(
         boot_epoch: identity.boot_epoch,
         limits: server_limits(peer),
     };
+
     if !put(&mut send, &HelloAnswer::Welcome(welcome)).await? {
         return Ok(None);
     }

@@ -155,17 +155,20 @@ impl NativeFrontEnd {
         let deadline = tokio::time::Instant::now() + within;
         // New connections are refused. Existing ones get all their responses.
         endpoint.set_server_config(None);
+
         let mut under_way = shared.under_way.subscribe();
         let answered = under_way.wait_for(|requests| *requests == 0);
         if tokio::time::timeout_at(deadline, answered).await.is_err() {
             tracing::warn!("the stop interrupts native requests, because it took too long");
         }
+
         shared.finishing.send_replace(true);
         let mut streams = shared.streams.subscribe();
         let acknowledged = streams.wait_for(|streams| *streams == 0);
         if tokio::time::timeout_at(deadline, acknowledged).await.is_err() {
             tracing::warn!("some clients did not read their last responses in time and are disconnected");
         }
+
         endpoint.close(CLOSE_STOPPING, b"this node is stopping: use another one");
         accepting.abort();
         // Gives the clients a moment to receive the close. Otherwise they notice it by a
@@ -210,6 +213,7 @@ async fn accept(endpoint: Endpoint, shared: Arc<Shared>) {
             incoming.retry().unwrap_or_else(|error| error.into_incoming().refuse());
             continue;
         }
+
         let Some(slot) = shared.clients.accept() else {
             shared.clients.observer().counts().connections_refused.inc();
             incoming.refuse();

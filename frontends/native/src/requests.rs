@@ -63,6 +63,7 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         let acknowledged = broker.records().append(&request, payload).await;
         return Box::pin(async move { (acknowledged.await.map(Answer::from).into(), None) });
     }
+
     let peer = Arc::clone(peer);
     Box::pin(async move {
         if let Request::Fetch(request) = &request {
@@ -77,6 +78,7 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
                 Err(error) => (Reply::error(error.reply()), None),
             };
         }
+
         if let Request::Queues(request @ QueueRequest::Restore { .. }) = request {
             return (broker.queues().answer(request, payload).await.into(), None);
         }

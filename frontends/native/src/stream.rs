@@ -113,6 +113,7 @@ impl<S: Source> FrameReader<S> {
             }
             missing = Frame::missing_bytes(&self.received, self.limits)?;
         }
+
         let (frame, share) = match Frame::take(&mut self.received, self.limits)? {
             Some(frame) => {
                 let share = admit(frame_bytes(&frame)).await?;
@@ -123,6 +124,7 @@ impl<S: Source> FrameReader<S> {
                 (self.read_rest(missing, share.as_ref()).await?, share)
             }
         };
+
         if let Some(share) = &share {
             share.note_missing(0);
         }
@@ -145,6 +147,7 @@ impl<S: Source> FrameReader<S> {
                 share.note_missing(missing);
             }
         }
+
         let frame = Frame::take(&mut self.received, self.limits)?;
         if is_large {
             self.received = BytesMut::new();
@@ -199,6 +202,7 @@ impl Answers {
         let Some(mut chunks) = encoded(correlation, reply) else { return };
         // QUIC keeps the chunks until the client has acknowledged them, and drops them in order.
         drop(budget.and_then(|budget| budget.attach_to(&mut chunks)));
+
         let is_only = request.is_only();
         let deadline = Instant::now() + self.longest;
         if !self.add(Response { chunks, deadline, _request: request }) {
@@ -207,6 +211,7 @@ impl Answers {
         if !is_only {
             tokio::task::yield_now().await;
         }
+
         let mut send = self.send.lock().await;
         let responses = std::mem::take(&mut *self.ready());
         // The task of the connection does not run before all responses are written, unless the client
@@ -216,7 +221,8 @@ impl Answers {
             let Some(rest) = write_now(&mut send, &mut response.chunks).await else { continue };
             let written = timeout_at(response.deadline, self.write(&mut send, rest)).await;
             if !matches!(written, Ok(Ok(()))) {
-                let (stall, longest) = (self.stall, self.longest);
+                let stall = self.stall;
+                let longest = self.longest;
                 let reason = format!(
                     "the client read no byte of a response for {stall:?}, or not all of one for {longest:?}"
                 );
@@ -341,6 +347,7 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
         ready: std::sync::Mutex::default(),
         send: Mutex::new(send),
     });
+
     let error = loop {
         match take(&peer, &answers, &mut reader, &mut finishing).await {
             Ok(true) => {}
@@ -349,6 +356,7 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
                 // The last response drops the sending half, which finishes the stream.
                 // An incomplete request must not stay in memory meanwhile.
                 drop((answers, reader));
+
                 let is_gone = async {
                     drop(finishing.wait_for(|finishing| *finishing).await);
                     silence(&peer.connection).await;
@@ -364,6 +372,7 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
             Err(StreamEnd::Broken(error)) => break error,
         }
     };
+
     peer.shared.clients.observer().counts().connections_broken.inc();
     tracing::info!(%error, from = %peer.connection.remote_address(), "a native stream violated the protocol, and its connection is closed");
     close(&peer.connection, CLOSE_PROTOCOL, &error.to_string());
@@ -390,6 +399,7 @@ async fn take(
     if *finishing.borrow() {
         return Ok(false);
     }
+
     peer.widen_window();
     let admit = |bytes| async move {
         tokio::select! {
@@ -398,6 +408,7 @@ async fn take(
             _ = peer.connection.closed() => Err(StreamEnd::Gone),
         }
     };
+
     let within_quota = async {
         let Some(bytes) = reader.payload_bytes().await? else { return Ok(None) };
         let admitted = super::throttling::admit_payload(peer, bytes).await?;
@@ -407,6 +418,7 @@ async fn take(
         }
         next
     };
+
     let next = tokio::select! {
         biased;
         next = within_quota => next?,
@@ -415,11 +427,13 @@ async fn take(
     let Some((frame, share)) = next else { return Ok(false) };
     peer.check_address()?;
     peer.check_confirmed()?;
+
     // The semaphore is never closed.
     let slot = Arc::clone(&peer.requests).acquire_owned().await.map_err(|_| StreamEnd::Gone)?;
     let under_way = UnderWay::new(peer, slot, share);
     let counts = peer.shared.clients.observer().counts();
     counts.requests.inc();
+
     let decoded = peer.session.threads().run(pin!(async { RequestFrame::decode(frame) })).await;
     let RequestFrame { correlation, request, payload } = match decoded {
         Ok(request) => request,
@@ -431,7 +445,9 @@ async fn take(
             return Ok(true);
         }
     };
-    let (api, received) = (request.name(), Instant::now());
+
+    let api = request.name();
+    let received = Instant::now();
     // Verifies and proposes a batch before the next frame is read.
     let answer = peer.session.threads().run(pin!(requests::begin(peer, request, payload))).await;
     let answer = peer.session.threads().run_later(answer);

@@ -66,6 +66,7 @@ async fn serve_with(limits: ConnectionLimits) -> Served {
         unfinished_records: tidelog_broker::UNFINISHED_MAX,
         admins_when_cut_off: true,
     };
+
     let node = TestNode::start().await;
     let broker = node.broker(broker_limits);
     let authority = Authority::create(CLUSTER).unwrap();
@@ -113,6 +114,7 @@ impl Client {
         else {
             panic!("refused")
         };
+
         assert_eq!(
             (welcome.cluster, welcome.node, welcome.limits.batch_bytes_max),
             (CLUSTER, NodeId(0), 64 << 10)
@@ -154,6 +156,7 @@ impl Pipeline {
             if let Some(frame) = Frame::take(&mut self.received, FrameLimits::ANSWERS).unwrap() {
                 return Some(frame);
             }
+
             let chunk = self.receive.read_chunk(usize::MAX, true).await.ok().flatten()?;
             self.received.extend_from_slice(&chunk.bytes);
         }
@@ -207,12 +210,14 @@ async fn a_batch_travels_in_and_out_as_it_is() {
     let batch = batch_of(&["paid", "shipped"]);
     let produced = pipeline.ask(Request::Produce { log }, &batch).await.answer.unwrap();
     assert!(matches!(produced, Answer::Produced { base_offset: Offset(0), last_offset: Offset(1), .. }));
+
     // Another stream of the same connection needs no hello.
     let mut other = client.stream().await;
     let fetched = other.ask(fetch(log, 0), &[]).await;
     // The log writes base offset and leader epoch into the head of the batch.
     assert_eq!(fetched.payload.slice(16..), batch.slice(16..));
     assert!(matches!(fetched.answer, Ok(Answer::Fetched { next_offset: Offset(2), .. })));
+
     let latest =
         other.ask(Request::OffsetAt { log, at: OffsetSpec::Latest, any_replica: false }, &[]).await.answer;
     assert_eq!(latest, Ok(Answer::Offset { offset: Offset(2) }));
@@ -230,12 +235,14 @@ async fn pipelined_batches_of_one_stream_keep_their_order() {
     for (number, batch) in (0..).zip(&batches) {
         pipeline.send(number, &Request::Produce { log }, batch).await;
     }
+
     let mut offsets = vec![None; batches.len()];
     for _ in &batches {
         let answer = pipeline.answer().await;
         let Ok(Answer::Produced { base_offset, .. }) = answer.answer else { panic!("{answer:?}") };
         offsets[usize::try_from(answer.correlation).unwrap()] = Some(base_offset);
     }
+
     let expected: Vec<_> = (0..50).map(|offset| Some(Offset(offset))).collect();
     assert_eq!(offsets, expected);
     // Answers may overtake each other, so the log itself has to show the order.
@@ -255,6 +262,7 @@ async fn a_waiting_fetch_holds_up_nobody_and_is_answered_when_its_batch_comes() 
     pipeline.send(70, &fetch(log, 20_000), &[]).await;
     pipeline.send(71, &Request::Metadata { channels: None }, &[]).await;
     assert_eq!(pipeline.answer().await.correlation, 71);
+
     pipeline.send(72, &Request::Produce { log }, &batch_of(&["x"])).await;
     let mut answered = [pipeline.answer().await.correlation, pipeline.answer().await.correlation];
     answered.sort_unstable();
@@ -301,19 +309,23 @@ async fn a_channel_is_created_used_and_deleted_over_the_wire() {
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;
     pipeline.ask(Request::Produce { log }, &batch_of(&["a", "b"])).await.answer.unwrap();
+
     let named = Request::Metadata { channels: Some(vec!["orders".to_owned(), "nothing".to_owned()]) };
     let Ok(Answer::Metadata(metadata)) = pipeline.ask(named, &[]).await.answer else { panic!("no metadata") };
     assert_eq!(metadata.channels.len(), 1);
     assert_eq!(metadata.channels[0].partitions[0].leader, Some(NodeId(0)));
+
     let answer = pipeline.ask(Request::Verify { log, from: Offset(0) }, &[]).await.answer;
     let Ok(Answer::Verified(piece)) = answer else { panic!("{answer:?}") };
     assert_eq!((piece.next, piece.high_watermark, piece.bad), (Offset(2), Offset(2), Vec::new()));
+
     let trimmed = pipeline.ask(Request::Trim { log, to: Offset(2) }, &[]).await.answer;
     assert_eq!(trimmed, Ok(Answer::Trimmed { log_start: Offset(2) }));
     let answer = pipeline.ask(Request::NodeStatus { with_logs: true }, &[]).await.answer;
     let Ok(Answer::NodeStatus(status)) = answer else { panic!("{answer:?}") };
     assert!(status.ready);
     assert_eq!((status.logs[0].log_start, status.logs[0].end), (Offset(2), Offset(2)));
+
     let deletion = Request::DeleteChannel { name: "orders".to_owned(), generation: Some(log.generation) };
     let deleted = pipeline.ask(deletion, &[]).await.answer;
     assert_eq!(deleted, Ok(Answer::ChannelDeleted { generation: log.generation }));
@@ -334,6 +346,7 @@ async fn bytes_that_are_no_greeting_close_the_connection_with_the_reason() {
         assert!(reason.starts_with("E15"), "{reason}");
         drop(streams);
     }
+
     Client::connect(&served).await.greet().await;
     assert_eq!(served.broker.counts().connections_broken.get(), 3);
 }
@@ -348,11 +361,13 @@ async fn a_client_of_another_version_is_told_which_are_spoken() {
         let client = Client::connect(&served).await;
         let mut hello = BytesMut::new();
         Hello { version_lowest, version_highest, client: "other".to_owned() }.encode(&mut hello).unwrap();
+
         let (send, receive) = client.send_raw(&hello).await;
         let mut pipeline = Pipeline { send, receive, received: BytesMut::new() };
         let answer = HelloAnswer::decode(&pipeline.frame().await.unwrap()).unwrap();
         let HelloAnswer::Refused(refusal) = answer else { panic!("{answer:?}") };
         assert_eq!((refusal.version_lowest, refusal.version_highest), (2, 2));
+
         drop(pipeline);
         let (_, reason) = client.closed().await;
         assert!(reason.starts_with("E1528") && reason.contains(advice), "{reason}");
@@ -362,7 +377,8 @@ async fn a_client_of_another_version_is_told_which_are_spoken() {
 #[tokio::test]
 async fn an_oversized_frame_closes_the_connection_and_harms_no_other() {
     let served = serve().await;
-    let (bad, good) = (Client::connect(&served).await, Client::connect(&served).await);
+    let bad = Client::connect(&served).await;
+    let good = Client::connect(&served).await;
     let mut pipeline = good.greet().await;
     let _greeted = bad.greet().await;
     let streams = bad.send_raw(&[0xff, 0xff, 0xff, 0x7f, 0, 0, 0, 0]).await;
@@ -395,6 +411,7 @@ async fn an_unknown_request_is_answered_and_the_stream_goes_on() {
     let header = [&9_u64.to_le_bytes()[..], &[250, 1, 2, 3]].concat();
     Frame::put_head(&header, 0, &mut bytes).unwrap();
     pipeline.send.write_all(&bytes).await.unwrap();
+
     let answer = pipeline.answer().await;
     assert_eq!((answer.correlation, error_of(&answer).0), (9, ErrorCode::InvalidRequest));
     // A payload where none belongs.
@@ -437,6 +454,7 @@ async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a
     let other_protocol =
         tidelog_tls::client_config(&credentials(&served.authority, &own), Protocol::Peer).unwrap();
     let configs = [client_config_with(&served.authority, Some(&foreign)), other_protocol];
+
     for config in configs {
         // The client may seem connected for a moment, until the refusal arrives.
         if let Ok(client) = Client::connect_with(served.address, config).await {
@@ -444,6 +462,7 @@ async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a
             assert!(matches!(ended, ConnectionError::ConnectionClosed(_)), "{ended}");
         }
     }
+
     let believed = client_config_with(&served.authority, Some(&own));
     Client::connect_with(served.address, believed).await.unwrap().greet().await;
     let counts = served.broker.counts();
@@ -495,10 +514,12 @@ async fn a_stopping_node_answers_what_is_under_way_and_says_goodbye() {
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;
     pipeline.send(5, &fetch(log, 30_000), &[]).await;
+
     // Once a later request of the same stream is answered, the fetch is under way.
     pipeline.send(6, &Request::InitProducer, &[]).await;
     assert_eq!(pipeline.answer().await.correlation, 6);
     served.broker.begin_stop();
+
     let stopping = served.front_end.stop(Duration::from_secs(10));
     let ((), answer) = tokio::join!(stopping, pipeline.answer());
     assert_eq!(answer.correlation, 5);
@@ -511,17 +532,20 @@ async fn a_stopping_node_answers_what_is_under_way_and_says_goodbye() {
 #[tokio::test]
 async fn a_client_that_does_not_read_cannot_keep_a_node_from_stopping() {
     let served = serve().await;
-    let (deaf, client) = (Client::connect(&served).await, Client::connect(&served).await);
+    let deaf = Client::connect(&served).await;
+    let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;
     let batch = batch_of(&["x".repeat(60 << 10).as_str()]);
     for _ in 0..17 {
         pipeline.ask(Request::Produce { log }, &batch).await.answer.unwrap();
     }
+
     let mut unread = deaf.greet().await;
     for number in 0..16 {
         unread.send(number, &fetch(log, 0), &[]).await;
     }
+
     // The client requests 16 MiB, and much less fits into the flow control windows of a client that
     // does not read.
     assert_eq!(pipeline.ask(fetch(log, 0), &[]).await.payload.len(), 17 * batch.len());

@@ -65,18 +65,21 @@ async fn metered(
 ) -> Result<Fetched, BrokerError> {
     let broker = peer.session.broker();
     let meter = peer.session.meter();
-    let (arrived, log) = (Instant::now(), Some(request.log));
+    let arrived = Instant::now();
+    let log = Some(request.log);
     let wait = Duration::from_millis(request.max_wait_ms.into()).min(broker.limits().fetch_wait);
     let Ok(mut admitted) = timeout(wait + HOLD_MAX, meter.admit_fetch(None, log)).await else {
         return without_batches(broker, request).await;
     };
     let mut request = request.clone();
+
     request.max_wait_ms =
         u32::try_from(wait.saturating_sub(arrived.elapsed()).as_millis()).unwrap_or(u32::MAX);
     if let Some(admitted) = &admitted {
         request.max_bytes =
             request.max_bytes.min(u32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(u32::MAX));
     }
+
     let fetched = broker.records().fetch(&request, budget).await;
     if let Some(admitted) = &mut admitted {
         let bytes = fetched.iter().flat_map(|fetched| &fetched.batches).map(Bytes::len).sum();
@@ -104,6 +107,7 @@ pub(super) async fn take(
         request.bytes_max =
             request.bytes_max.min(u32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(u32::MAX));
     }
+
     let taken = broker.queues().take_native(&request, budget).await;
     if let Some(admitted) = &mut admitted {
         meter.settle_fetch(
@@ -121,6 +125,7 @@ async fn without_batches(broker: &Broker, request: &FetchRequest) -> Result<Fetc
     // In this order, the first is never above the second.
     let last_stable_offset = broker.records().offset_at(log, OffsetSpec::Stable, any_replica).await?;
     let high_watermark = broker.records().offset_at(log, OffsetSpec::Latest, any_replica).await?;
-    let (compacted_to, batches) = (broker.records().compacted_to(log)?, Vec::new());
+    let compacted_to = broker.records().compacted_to(log)?;
+    let batches = Vec::new();
     Ok(Fetched { high_watermark, last_stable_offset, log_start, next_offset: offset, compacted_to, batches })
 }

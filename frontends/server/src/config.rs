@@ -119,6 +119,7 @@ pub fn load(
     if let Some(text) = reference::requested(&matches) {
         return Ok(Invocation::Print(text));
     }
+
     let (variables, variable_file) = sources::environment(environment)?;
     let path = matches.get_one::<String>("config").map(PathBuf::from).or(variable_file);
     let folder = path.as_deref().and_then(Path::parent).map(Path::to_owned);
@@ -130,11 +131,13 @@ pub fn load(
         }
         None => Layer::new(),
     };
+
     let configuration = Configuration::from_layers(&[sources::flags(&matches), variables, from_file])?;
     let configuration = Configuration { folder, ..configuration };
     if matches.get_flag("check-config") {
         return Ok(Invocation::Check(Box::new(configuration)));
     }
+
     let in_maintenance = matches.get_one::<Vec<u64>>("maintenance");
     if in_maintenance.is_some_and(|nodes| nodes.contains(&configuration.settings.node)) {
         return Ok(Invocation::Maintenance(Box::new(configuration)));
@@ -163,11 +166,13 @@ impl Configuration {
         if let Some(base) = base.filter(|_| keys.is_empty()) {
             return Ok(base.clone());
         }
+
         let mut layer = Layer::new();
         if let Some(base) = base {
             let texts = base.settings.all_texts().into_iter();
             layer.extend(texts.map(|(name, text)| (name.clone(), Text { text, origin: base.origin(&name) })));
         }
+
         for (name, text) in keys {
             sources::declaration(name, &Origin::Program)?;
             layer.insert(name.clone(), Text { text: text.clone(), origin: Origin::Program });
@@ -194,12 +199,14 @@ impl Configuration {
         let mut texts = self.settings.all_texts();
         // In TOML, keys without a table come before the first table.
         texts.sort_by_key(|(name, _)| name.contains('.'));
+
         for (name, value) in &texts {
             let (own_table, short) = name.split_once('.').unwrap_or(("", name));
             if own_table != table {
                 text.push_str(&format!("\n[{own_table}]\n"));
                 table = own_table;
             }
+
             let bare = Key::named(name).is_some_and(|key| (key.is_bare)());
             let shown = if bare { value.clone() } else { toml::Value::from(value.as_str()).to_string() };
             text.push_str(&format!("{short} = {shown} # {}\n", self.origin(name)));

@@ -28,6 +28,7 @@ impl Lines {
         if is_time {
             return Some(self.hidden.swap(0, Ordering::Relaxed));
         }
+
         self.hidden.fetch_add(1, Ordering::Relaxed);
         None
     }

@@ -165,12 +165,14 @@ mod tests {
         {
             assert_eq!(parse(text).unwrap().to_string(), text);
         }
+
         assert_eq!(parse(" b = 10.0.0.1:1 , a=10.0.0.1:2,"), parse("a=10.0.0.1:2,b=10.0.0.1:1"));
         for wrong in
             ["10.0.0.1:1,10.0.0.1:2", "a=10.0.0.1:1,a=10.0.0.1:2", "=10.0.0.1:1", "A=10.0.0.1:1", "a=", "a"]
         {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
+
         let many: Vec<_> = (0..=LISTENERS_MAX).map(|number| format!("l{number}=10.0.0.1:1")).collect();
         assert_eq!(parse(&many.join(",")), None);
     }

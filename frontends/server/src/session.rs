@@ -157,6 +157,7 @@ impl Session {
             budget.overdraw(answer.len());
             return Ok(pieces(answer, budget));
         }
+
         let mut budget = self.response_memory();
         if !budget.resize_at_once(self.clients.limits().counted(answer.len())) {
             return Err(answer);

@@ -28,6 +28,7 @@ impl Tokens for NodeTokens {
         if providers.iter().any(|provider| provider.status().has_keys) {
             return Box::pin(async { true });
         }
+
         let waiting = join_all(providers.iter().map(|provider| provider.has_keys()));
         Box::pin(async { waiting.await.contains(&true) })
     }

@@ -86,6 +86,7 @@ impl LogLines {
                     state.lost = state.lost.saturating_add(1);
                 }
             }
+
             let lost = self.lost();
             if takes_lines && lost > told {
                 told = lost;
@@ -140,6 +141,7 @@ mod tests {
         std::thread::spawn(|| {
             LINES.write_to(writer, |lost| LINES.push(format!("lost {lost}\n").as_bytes()));
         });
+
         let line = [&[b'x'; 1023][..], b"\n"].concat();
         LINES.push(b"first\n");
         // Twice the size of the queue, which also fills every pipe.

@@ -28,6 +28,7 @@ pub(crate) fn start(format: LogFormat, level: Level) -> io::Result<()> {
     let write = || LOG_LINES.write_to(io::stderr(), tell_lost);
     std::thread::Builder::new().name("log".to_owned()).spawn(write)?;
     std::panic::set_hook(Box::new(log_panic));
+
     let reduced = level.min(Level::WARN);
     let filter = LIBRARIES
         .iter()
@@ -38,6 +39,7 @@ pub(crate) fn start(format: LogFormat, level: Level) -> io::Result<()> {
         LogFormat::Text => registry.with(layer.with_ansi(io::stderr().is_terminal())).try_init(),
         LogFormat::Json => registry.with(layer.json().flatten_event(true)).try_init(),
     };
+
     if let Err(error) = started {
         tracing::debug!(%error, "logging was started before");
     }

@@ -37,6 +37,7 @@ fn main() -> ExitCode {
     let advice = |data_dir: Option<&Path>| {
         refusal::advice(&arguments, std::env::var_os("TIDELOG_CONFIG").map(Into::into), data_dir)
     };
+
     match loaded {
         Ok(Invocation::Print(text)) => {
             print!("{text}");

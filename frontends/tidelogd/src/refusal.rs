@@ -10,7 +10,10 @@ use std::path::{Path, PathBuf};
 pub(crate) fn advice(arguments: &[String], config: Option<PathBuf>, data_dir: Option<&Path>) -> String {
     let mut arguments = arguments.iter();
     let called = Path::new(arguments.next().map_or("", String::as_str));
-    let (mut config, mut named_dir, mut others) = (config, None, Vec::new());
+    let mut config = config;
+    let mut named_dir = None;
+    let mut others = Vec::new();
+
     while let Some(argument) = arguments.next() {
         let (flag, joined) =
             argument.split_once('=').map_or((argument.as_str(), None), |(flag, value)| (flag, Some(value)));
@@ -24,12 +27,14 @@ pub(crate) fn advice(arguments: &[String], config: Option<PathBuf>, data_dir: Op
             _ => others.push(without_secret(argument)),
         }
     }
+
     let absolute =
         |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string();
     // The two programs are installed side by side.
     let is_on_path = called.components().count() <= 1;
     let program = if is_on_path { "tidelog".to_owned() } else { absolute(&called.with_file_name("tidelog")) };
     let mut words = vec![program, "doctor".to_owned()];
+
     // The doctor needs one of the two, and this is the directory of a node without any setting.
     let default = Some(Path::new("tidelog-data")).filter(|_| config.is_none());
     for (flag, path) in
@@ -37,11 +42,13 @@ pub(crate) fn advice(arguments: &[String], config: Option<PathBuf>, data_dir: Op
     {
         words.extend(path.into_iter().flat_map(|path| [flag.to_owned(), absolute(path)]));
     }
+
     if config.is_none() || !others.is_empty() {
         words.push("--".to_owned());
         // Any flag tells the doctor that these are all settings, so that it checks the default ports too.
         words.extend(if others.is_empty() { vec!["--check-config".to_owned()] } else { others });
     }
+
     // Only a zero byte cannot be quoted, and no argument has one.
     let command = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
     format!("to examine this node, run: {command}")
@@ -80,6 +87,7 @@ mod tests {
             command(&["tidelogd", "--data-dir", "/d"], None),
             "tidelog doctor --data-dir /d -- --check-config"
         );
+
         let here = std::path::absolute("c.toml").unwrap().display().to_string();
         let expected = format!("tidelog doctor --config {}", shlex::try_quote(&here).unwrap());
         assert_eq!(command(&["tidelogd", "--config", "c.toml"], None), expected);

@@ -58,6 +58,7 @@ fn with_log(
         );
         return EXIT_UNAVAILABLE;
     }
+
     let code = work().unwrap_or_else(|error| {
         tracing::error!("{error}; {advice}");
         if error.may_pass() { EXIT_UNAVAILABLE } else { EXIT_FAILED }
@@ -104,6 +105,7 @@ fn run_logged(
         .thread_name("front-ends")
         .on_thread_start(move || defects::play(defect))
         .build();
+
     let runtime = built.map_err(|source| ServerError::System { action: "start threads", source })?;
     let code = runtime.block_on(async {
         // First of all, because the recovery may take long and SIGHUP must not end the process.
@@ -112,6 +114,7 @@ fn run_logged(
         systemd::report(server.watch_phase())?;
         serve(server, signals, configuration.settings.stop_seconds).await
     });
+
     // A read that hangs on a broken disk must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     code
@@ -153,6 +156,7 @@ async fn serve(mut server: Server, mut signals: Signals, stop_seconds: u64) -> R
             }
         }
     };
+
     match ended {
         Ok(()) => {
             tracing::info!("stopped");

@@ -76,6 +76,7 @@ fn write(mut queued: mpsc::Receiver<Message>) {
             Message::Stopping => NotifyState::Stopping,
             Message::Status(text) => NotifyState::Status(text),
         };
+
         let failure = sd_notify::notify(false, &[state]).err().map(Unheard);
         if let Some(failure) = failure.as_ref().filter(|_| !has_failed) {
             tracing::warn!("{failure}");
@@ -97,6 +98,7 @@ impl Pulse {
         if !matches!(phase, Phase::Running { .. }) {
             self.ticks = None;
         }
+
         let ticks = match phase {
             // The watchdog runs already if the node rejoins its cluster within this process.
             Phase::Starting | Phase::Recovering(_) => return vec![Message::MoreTime, Message::Alive],

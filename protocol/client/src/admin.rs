@@ -77,6 +77,7 @@ impl Admin<'_> {
                 Err(reply) => reply,
             };
             let what = request.request().name().to_owned();
+
             match reply.retry {
                 // The previous channel of this name is still being deleted.
                 Retry::Here { after_ms } => {
@@ -201,7 +202,8 @@ impl Admin<'_> {
         payload: Bytes,
     ) -> Result<Option<u64>, ClientError> {
         let request = Request::Echo { through };
-        let (what, sent) = (request.name().to_owned(), payload.clone());
+        let what = request.name().to_owned();
+        let sent = payload.clone();
         match self.client.cluster.call(node, Lane::Produce, &request, payload, self.client.deadline()).await {
             Ok(AnswerFrame { answer: Ok(Answer::Echoed { peer_ns }), payload, .. }) if payload == sent => {
                 Ok(peer_ns)
@@ -345,7 +347,8 @@ impl Admin<'_> {
         offsets: &[(LogId, Offset)],
     ) -> Result<(), ClientError> {
         for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX) {
-            let (name, offsets) = (name.to_owned(), offsets.to_vec());
+            let name = name.to_owned();
+            let offsets = offsets.to_vec();
             let request = Request::Consumers(ConsumerRequest::SetOffsets { name, offsets });
             self.client.done(Target::Any, request).await?;
         }
@@ -441,6 +444,7 @@ impl Admin<'_> {
         if known.current {
             return Ok(known);
         }
+
         // Asks all of them at once, so that several dead nodes cause no longer delay than one.
         let mut asked = JoinSet::new();
         for node in self.client.cluster.nodes().into_iter().take(MORE_NODES) {
@@ -449,6 +453,7 @@ impl Admin<'_> {
                 client.admin().cluster_at(Target::Node(node)).await
             }));
         }
+
         while let Some(answered) = asked.join_next().await {
             if let Ok(Ok(Ok(info))) = answered
                 && info.current
@@ -566,6 +571,7 @@ mod tests {
         assert_eq!(channel_portions(short).iter().map(Vec::len).collect::<Vec<_>>(), [1000]);
         let more = (0..1001).map(|number| channel(format!("c-{number}"))).collect();
         assert_eq!(channel_portions(more).iter().map(Vec::len).collect::<Vec<_>>(), [1000, 1]);
+
         let long = (0..300).map(|_| channel("x".repeat(249))).collect();
         let long = channel_portions(long);
         assert_eq!((long.len(), long.iter().map(Vec::len).sum::<usize>()), (3, 300));

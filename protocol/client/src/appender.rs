@@ -137,6 +137,7 @@ impl Appender {
                 ));
             }
         }
+
         if builder.is_empty() {
             return no_batch("there are none".to_owned());
         }
@@ -192,6 +193,7 @@ impl Appender {
             is_repeatable: true,
             ..self.client.call_of(leader_of(&self.channel, self.log), request)
         };
+
         let (answered, is_uncertain) = self.client.try_call(&call).await;
         let error = match answered.map(|(node, frame)| (node, frame.answer)) {
             Ok((_, Ok(Answer::Produced { base_offset, last_offset, append_time, .. }))) => {

@@ -86,7 +86,8 @@ impl Call<'_> {
     /// The final error of the call, given its last `error` and whether the outcome of an attempt is unknown.
     pub(crate) fn failure(&self, error: ClientError, is_uncertain: bool) -> ClientError {
         if is_uncertain && self.request.has_side_effects() && !error.may_have_committed() {
-            let (what, last) = (self.request.name().to_owned(), error.reason());
+            let what = self.request.name().to_owned();
+            let last = error.reason();
             return ClientError::MayHaveCommitted { what, last };
         }
         error
@@ -156,6 +157,7 @@ impl Client {
             let allowed = "none, because a profile has a certificate";
             return Err(ClientError::Option { name: "login", found: "a login".to_owned(), allowed });
         }
+
         let dialer = Dialer::new(&profile, &options)?;
         let seeds = profile.nodes.into_iter().map(|node| (node.id, node.native)).collect();
         Ok(Self { cluster: Cluster::new(dialer, seeds, options) })
@@ -190,6 +192,7 @@ impl Client {
                 Err(error @ ClientError::Unreachable { .. }) => untrusted.clone().unwrap_or(error),
                 Err(error) => return Err(error),
             };
+
             // An operator may renew the certificate or correct the clock before the deadline.
             if Instant::now() + pause >= deadline {
                 return Err(error);
@@ -344,6 +347,7 @@ impl Client {
             if attempt > 0 && Instant::now() >= call.deadline {
                 break;
             }
+
             let Some(node) = self.pick(&call.target, tries.hint.take(), attempt, call.deadline).await? else {
                 self.pause(self.cluster.options.retry_pause, call.deadline).await;
                 continue;
@@ -394,16 +398,19 @@ impl Client {
                 return Ok(retry_pause);
             }
         }
+
         let set_leader = |leader| {
             if let Target::Leader { channel, log } = &call.target {
                 self.cluster.set_leader(channel, *log, leader);
             }
         };
+
         if let (ErrorCode::GenerationMismatch { .. }, Target::Leader { channel, .. }) =
             (&reply.code, &call.target)
         {
             return Err(ClientError::ChannelChanged { channel: channel.clone() });
         }
+
         match reply.retry {
             Retry::Never => Err(ClientError::Refused { node, what, reply }),
             Retry::Here { after_ms } => {
@@ -452,6 +459,7 @@ impl Client {
                 if !self.cluster.is_linked() && !self.find_nodes(deadline).await? {
                     return Ok(None);
                 }
+
                 let nodes = self.cluster.nodes();
                 Ok(hint.or_else(|| nodes.iter().cycle().nth(attempt % nodes.len().max(1)).copied()))
             }

@@ -111,11 +111,13 @@ impl View {
             if known.generation < channel.generation {
                 continue;
             }
+
             for (partition, known) in channel.partitions.iter_mut().zip(&known.partitions) {
                 // A split gives a log to a group with a higher id.
                 if known.group > partition.group {
                     partition.clone_from(known);
                 }
+
                 let believed =
                     known.leader.filter(|leader| known.group == partition.group && !self.is_suspect(*leader));
                 if partition.leader.is_none_or(|leader| self.is_suspect(leader)) {
@@ -266,17 +268,24 @@ impl Cluster {
             silent.insert(node);
             let is_expected = !self.view().is_suspect(node);
             expected += usize::from(is_expected);
-            let (cluster, request) = (self.clone(), Request::Metadata { channels: channels.clone() });
+            let cluster = self.clone();
+            let request = Request::Metadata { channels: channels.clone() };
             asked.spawn(async move {
                 let answer = cluster.call(node, Lane::Control, &request, Bytes::new(), deadline).await;
                 (is_expected, Some(node), answer.and_then(|answer| metadata_of(node, answer)))
             });
         }
+
         let names = channels.as_deref().unwrap_or_default();
-        let (mut tried, mut untrusted) = (Vec::new(), Vec::new());
-        let (mut fatal, mut best) = (None, None::<MetadataInfo>);
-        let (mut until, mut first) = (deadline, None);
-        let (mut answers, nodes) = (0, silent.len());
+        let mut tried = Vec::new();
+        let mut untrusted = Vec::new();
+        let mut fatal = None;
+        let mut best = None::<MetadataInfo>;
+        let mut until = deadline;
+        let mut first = None;
+        let mut answers = 0;
+        let nodes = silent.len();
+
         while let Ok(Some(joined)) = tokio::time::timeout_at(until, asked.join_next()).await {
             let (is_expected, node, answer) = joined
                 .unwrap_or_else(|error| (false, None, Err(CallError::Sent { reason: error.to_string() })));
@@ -290,6 +299,7 @@ impl Cluster {
                     };
                     let complete = self.view().is_complete(&info, names);
                     answers += 1;
+
                     let wait = self.view().wait_for_better(&info, &silent);
                     let wait = wait.max(wait_for_channels(&info, names, answers, nodes));
                     best = Some(info);
@@ -303,14 +313,17 @@ impl Cluster {
                 // These reasons contain the node's name.
                 Err(CallError::NotSent { reason } | CallError::Sent { reason }) => tried.push(reason),
             }
+
             if best.is_some() && expected == 0 {
                 break;
             }
         }
+
         if let Some(info) = best {
             self.remember(&info, channels.as_deref());
             return Ok(info);
         }
+
         tried.extend(silent.into_iter().map(|node| self.silence(node, "did not answer in time")));
         match fatal {
             Some(fatal) if tried.is_empty() && untrusted.is_empty() => Err(fatal),
@@ -342,6 +355,7 @@ impl Cluster {
         if !info.nodes.is_empty() {
             view.learned = info.nodes.iter().map(|node| (node.node, node.native.clone())).collect();
         }
+
         for name in asked.unwrap_or_default() {
             view.channels.remove(name);
             view.leaders.remove(name);
@@ -351,10 +365,12 @@ impl Cluster {
                 view.missing.entry(name.clone()).or_insert_with(Instant::now);
             }
         }
+
         if asked.is_none() || view.channels.len() + info.channels.len() > CHANNELS_MAX {
             view.channels.clear();
             view.leaders.clear();
         }
+
         for channel in &info.channels {
             view.leaders.remove(&channel.name);
             view.channels.insert(channel.name.clone(), Arc::new(channel.clone()));
@@ -382,7 +398,8 @@ impl Cluster {
             .await
             .map_err(late)?;
         let mut awaited = sent.map_err(|error| self.link_failed(&link, error))?;
-        let (mut until, latest) = (deadline, deadline + LATE_MAX);
+        let mut until = deadline;
+        let latest = deadline + LATE_MAX;
         let answered = loop {
             let received_before = link.received_bytes(lane);
             match tokio::time::timeout_at(until, &mut awaited).await {
@@ -398,12 +415,14 @@ impl Cluster {
                 Err(elapsed) => return Err(late(elapsed)),
             }
         };
+
         match answered {
             Ok(Ok(answer)) => Ok(answer),
             // The node answered, but the client cannot decode the answer.
             Ok(Err(LinkError::Protocol { node, source })) if request.has_side_effects() => {
                 link.close("does not speak the protocol");
-                let (what, last) = (request.name().to_owned(), format!("node {node}: {source}"));
+                let what = request.name().to_owned();
+                let last = format!("node {node}: {source}");
                 Err(CallError::Fatal(Box::new(ClientError::MayHaveCommitted { what, last })))
             }
             Ok(Err(error)) => Err(self.link_failed(&link, error)),
@@ -448,16 +467,19 @@ impl Cluster {
         };
         let late = |_| not_sent(self.silence(node, "did not answer in time"));
         let mut slot = tokio::time::timeout_at(deadline, slot.lock()).await.map_err(late)?;
+
         // Only a new connection tells the origin of a node that had none.
         if let Some(link) = slot.as_ref().filter(|link| link.is_alive() && link.welcome.origin.is_some()) {
             return Ok(link.clone());
         }
+
         *slot = None;
         self.view().linked.remove(&node);
         let limit = self.options.connect_timeout.min(deadline.saturating_duration_since(Instant::now()));
         let made = timeout(limit, self.dial(node)).await.map_err(|_| {
             not_sent(self.silence(node, &format!("did not answer within {} ms", limit.as_millis())))
         });
+
         match made.and_then(|made| made) {
             Ok(link) => {
                 let mut view = self.view();
@@ -507,6 +529,7 @@ impl Cluster {
         self.view().suspects.insert(node, until);
         // If no node answers, keep the current leader.
         drop(self.refresh(Some(vec![channel.to_owned()]), deadline).await);
+
         let is_replaced = self.known_leader(channel, log).is_some_and(|leader| leader != node);
         let mut view = self.view();
         // A parallel call for another log may have made the node suspect again. Keep that mark.

@@ -126,6 +126,7 @@ impl Consumer {
             buffered: VecDeque::new(),
             info: None,
         };
+
         let spec = match start {
             Start::Offset(offset) => {
                 consumer.next = offset;
@@ -136,6 +137,7 @@ impl Consumer {
             Start::Latest => OffsetSpec::Stable,
             Start::Time(time) => OffsetSpec::Time(time),
         };
+
         // Ask a node other than the leader only if the caller chose it: other replicas may be
         // behind.
         let target = match consumer.options.node {
@@ -185,6 +187,7 @@ impl Consumer {
                 None => self.fetch_batches().await?,
             };
             let records = self.take_records()?;
+
             // Batches without records only move the position. The caller waits for records.
             if !records.is_empty() || self.next == before || self.next >= info.end {
                 return Ok(Fetched { records, ..info });
@@ -201,6 +204,7 @@ impl Consumer {
             // records may have arrived since then.
             answered = self.await_fetch().await;
         }
+
         let (node, answered) = answered?;
         let Ok(Answer::Fetched { high_watermark, last_stable_offset, log_start, next_offset, compacted_to }) =
             answered.answer
@@ -209,6 +213,7 @@ impl Consumer {
                 UnexpectedAnswer { node: Some(node), what: "Fetch", outcome: Outcome::NotCommitted };
             return Err(ClientError::UnexpectedAnswer(unexpected));
         };
+
         let end = if self.options.uncommitted { high_watermark } else { last_stable_offset };
         let (batches, next) =
             check_batches(answered.payload, self.log, self.next, log_start, compacted_to, node)?;
@@ -219,8 +224,10 @@ impl Consumer {
         if next > self.next && next < end {
             self.prefetch = Some(self.fetch(next));
         }
+
         let info = Fetched { records: Vec::new(), high_watermark, end, log_start, node };
-        (self.buffered, self.info) = (batches, Some(info.clone()));
+        self.buffered = batches;
+        self.info = Some(info.clone());
         Ok(info)
     }
 
@@ -240,12 +247,15 @@ impl Consumer {
     /// Returns the records of buffered batches, up to the limits of one poll. If a later batch
     /// cannot be read, the next call returns the error.
     fn take_records(&mut self) -> Result<Vec<Record>, ClientError> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while let Some((base, batch)) = self.buffered.front() {
             if bytes > POLL_BYTES || records.len() > POLL_RECORDS {
                 break;
             }
-            let (base, last) = (*base, batch.last_offset());
+
+            let base = *base;
+            let last = batch.last_offset();
             match read_batch(batch, self.next) {
                 Ok((mut read, read_bytes)) => {
                     records.append(&mut read);
@@ -254,6 +264,7 @@ impl Consumer {
                 Err(_) if !records.is_empty() => break,
                 Err(source) => return Err(ClientError::BadRecords { log: self.log, offset: base, source }),
             }
+
             self.next = last.map_or(self.next, |last| last.plus(1));
             self.buffered.pop_front();
         }
@@ -271,12 +282,14 @@ impl Consumer {
             any_replica: self.options.any_replica || self.options.node.is_some(),
             isolation: if self.options.uncommitted { Isolation::Uncommitted } else { Isolation::Committed },
         };
+
         let target = match self.options.node {
             Some(node) => Target::Node(NodeId(node)),
             None if self.options.any_replica => Target::Replica,
             None => leader_of(&self.channel, self.log),
         };
-        let (client, channel) = (self.client.clone(), self.channel.clone());
+        let client = self.client.clone();
+        let channel = self.channel.clone();
         let task = tokio::spawn(async move {
             let is_named = matches!(target, Target::Node(_));
             match fetch_at(&client, target, &request).await {
@@ -314,6 +327,7 @@ async fn fetch_from_other_replica(
     if !matches!(reply.code, ErrorCode::DamagedRange { .. }) {
         return Err(error);
     }
+
     let request = FetchRequest { any_replica: true, ..request };
     // Ask only nodes with a replica: other nodes could not answer before the deadline.
     let replicas = client.cluster.known_replicas(channel, request.log);
@@ -350,6 +364,7 @@ fn check_batches(
         if last < next || !may_begin {
             return Err(gap(base));
         }
+
         batches.push_back((base, batch));
         next = last.plus(1);
     }
@@ -455,6 +470,7 @@ mod tests {
                 ),
             ),
         ];
+
         let at = |(base, bytes): (u64, &[u8])| [&base.to_be_bytes()[..], &bytes[8..]].concat();
         assert_eq!(read(&files.map(at), 0).unwrap(), (vec![2, 3, 7, 10], 12));
         assert_eq!(read(&files.map(at)[..1], 8).unwrap(), (vec![], 10), "the rest was compacted");

@@ -173,8 +173,10 @@ impl Dialer {
                 None => CallError::NotSent { reason: error.to_string() },
             },
         })?;
+
         if link.welcome.cluster != self.cluster {
-            let (expected, found) = (self.cluster, link.welcome.cluster);
+            let expected = self.cluster;
+            let found = link.welcome.cluster;
             return Err(fatal(ClientError::WrongCluster { node, expected, found }));
         }
         if let Some(found) = link.welcome.origin {
@@ -269,8 +271,10 @@ impl Dialer {
         if found.is_empty() {
             return Err(vec![failed(&text, &"it has no address")]);
         }
+
         let attempt = |address: SocketAddr| {
-            let (dialer, name) = (self.clone(), name.to_owned());
+            let dialer = self.clone();
+            let name = name.to_owned();
             // `connect_with` sends at once, so call it only when this attempt starts.
             async move {
                 let endpoint = dialer.endpoint(address).map_err(|error| failed(&address, &error))?;
@@ -293,6 +297,7 @@ impl Dialer {
         if let Some(endpoint) = &*slot {
             return Ok(endpoint.clone());
         }
+
         let made = tidelog_tls::udp_socket(any).and_then(|socket| {
             let runtime = Arc::new(quinn::TokioRuntime);
             quinn::Endpoint::new(tidelog_tls::client_endpoint_config(), None, socket, runtime)
@@ -379,6 +384,7 @@ fn transport(options: &ClientOptions) -> Result<quinn::TransportConfig, ClientEr
         allowed: "less than 2^62 ms",
     })?;
     let mut transport = tidelog_tls::transport_config();
+
     transport
         .keep_alive_interval(Some(options.keep_alive))
         .max_idle_timeout(Some(idle))
@@ -435,6 +441,7 @@ mod tests {
         let found = vec![silent.local_addr().unwrap(), next.local_addr().unwrap()];
         let started = Instant::now();
         let mut datagram = [0; 2048];
+
         tokio::select! {
             _ = dialer.first_of(found, "localhost", &name) => panic!("no server listens there"),
             received = next.recv_from(&mut datagram) => assert!(received.is_ok()),

@@ -140,6 +140,7 @@ impl Link {
         if let Some(proof) = proof {
             proof.encode(&mut hello).map_err(refused)?;
         }
+
         send.write_all(&hello).await.map_err(|error| lost(error.to_string()))?;
         let mut received = BytesMut::new();
         let frame = read_frame(&mut receive, &mut received, node, &AtomicU64::new(0)).await?;
@@ -155,20 +156,24 @@ impl Link {
                 }));
             }
         };
+
         let owed = Arc::new(Owed::default());
         let lane = |send, receive, received| {
-            let (waiting, received_bytes) = (Mutex::new(Ok(BTreeMap::new())), AtomicU64::new(0));
+            let waiting = Mutex::new(Ok(BTreeMap::new()));
+            let received_bytes = AtomicU64::new(0);
             let pending = Arc::new(Pending { waiting, received_bytes, owed: owed.clone() });
             let reader = Reader { node, connection: connection.clone(), pending: pending.clone() };
             tokio::spawn(reader.run(receive, received));
             LaneState { send: tokio::sync::Mutex::new(Some(send)), pending }
         };
+
         let control = lane(send, receive, received);
         let (send, receive) = open().await?;
         let produce = lane(send, receive, BytesMut::new());
         let (send, receive) = open().await?;
         let fetch = lane(send, receive, BytesMut::new());
         tokio::spawn(watch::run(connection.clone(), owed.clone(), options.silence));
+
         let lanes = [control, produce, fetch];
         let slots = usize::try_from(welcome.limits.requests_max).unwrap_or(usize::MAX);
         let fetches = Arc::new(Semaphore::new((slots / 2).clamp(1, FETCHES_MAX)));
@@ -219,14 +224,17 @@ impl Link {
         payload: Bytes,
         permit: FetchPermit,
     ) -> Result<Awaited, LinkError> {
-        let (node, lane) = (self.node, self.lane(lane));
+        let node = self.node;
+        let lane = self.lane(lane);
         let correlation = self.next_correlation.fetch_add(1, Ordering::Relaxed);
         let mut head = BytesMut::with_capacity(128);
         encode_request(correlation, request, payload.len(), &mut head)
             .map_err(|source| LinkError::Protocol { node, source })?;
+
         let mut guard = lane.send.lock().await;
         let (answer, awaited) = oneshot::channel();
         lane.pending.add(correlation, Waiting { answer, _permit: permit }, node)?;
+
         let Some(mut send) = guard.take() else {
             self.close("a request was cancelled while it was sent");
             return Err(LinkError::Lost {
@@ -234,6 +242,7 @@ impl Link {
                 reason: "a request was cancelled while it was sent".to_owned(),
             });
         };
+
         let mut chunks = [head.freeze(), payload];
         let written = send.write_all_chunks(&mut chunks).await;
         *guard = Some(send);
@@ -307,10 +316,12 @@ impl Reader {
                     (waiting, Err(error))
                 }
             };
+
             if let Some(waiting) = waiting {
                 drop(waiting.answer.send(answer));
             }
         };
+
         if let LinkError::Finished { node } = error {
             return self.pending.end(&LinkError::Unanswered { node }, error);
         }
@@ -331,6 +342,7 @@ async fn read_frame(
         if let Some(frame) = Frame::take(received, FrameLimits::ANSWERS).map_err(refused)? {
             return Ok(frame);
         }
+
         let missing = Frame::missing_bytes(received, FrameLimits::ANSWERS).map_err(refused)?;
         match receive.read_chunk(missing.max(READ_BYTES), true).await {
             Ok(Some(chunk)) => {

@@ -127,6 +127,7 @@ impl ProducerOptions {
                 Err(ClientError::Option { name, found: found.to_string(), allowed })
             }
         };
+
         range("in_flight", self.in_flight, 1, IN_FLIGHT_CAP, "1 to 5")?;
         range("batch_bytes", self.batch_bytes, 1024, limits::BATCH_BYTES_CAP, "1 KiB to 16 MiB")?;
         range(
@@ -149,6 +150,7 @@ fn check_metadata_max_age(age: Duration) -> Result<(), ClientError> {
     if (Duration::from_millis(100)..=WAIT_MAX).contains(&age) {
         return Ok(());
     }
+
     let found = age.as_millis().to_string();
     Err(ClientError::Option { name: "metadata_max_age", found, allowed: "100 to 86400000 ms" })
 }

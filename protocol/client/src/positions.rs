@@ -37,7 +37,8 @@ impl Client {
     /// than [`OFFSETS_PER_REQUEST_MAX`] offsets, some of them may have been set before the error.
     pub async fn commit_offsets(&self, name: &str, offsets: &[(LogId, Offset)]) -> Result<(), ClientError> {
         for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX).chain(offsets.is_empty().then_some(offsets)) {
-            let (name, offsets) = (name.to_owned(), offsets.to_vec());
+            let name = name.to_owned();
+            let offsets = offsets.to_vec();
             self.done(Target::Any, Request::Consumers(ConsumerRequest::CommitOffsets { name, offsets }))
                 .await?;
         }

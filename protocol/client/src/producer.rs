@@ -224,7 +224,8 @@ impl Shared {
     /// Whether the options allow zstd for this record, and the channel accepts the result.
     fn fits_compressed(&self, record: &NewRecord) -> bool {
         let mut builder = BatchBuilder::new(Codec::Zstd, self.options.batch_limits(BATCH_BYTES_CAP));
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         self.options.compresses_large
             && builder.push(TimestampMs::ZERO, key, value, &record.headers()).is_ok()
             && builder.build(None).is_ok_and(|batch| batch.into_bytes().len() <= self.accepted_bytes_max())
@@ -335,6 +336,7 @@ impl Producer {
                 partitions: 0,
             });
         }
+
         let shared = Arc::new(Shared {
             client,
             channel: info.name.clone(),
@@ -344,6 +346,7 @@ impl Producer {
             failures: Arc::default(),
             options,
         });
+
         let mut outlets = Vec::new();
         shared.add_partitions(&mut outlets, info);
         let outlets = Arc::new(RwLock::new(Some(outlets)));
@@ -377,6 +380,7 @@ impl Producer {
         let wanted = (bytes + RECORD_OVERHEAD_BYTES).min(self.shared.options.buffer_bytes);
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
         let permit = self.buffer.clone().acquire_many_owned(wanted).await.map_err(|_| ClientError::Closed)?;
+
         // First, so that a cancelled call leaves no record that counts as failed.
         let place = queue.reserve().await.map_err(|_| ClientError::Closed)?;
         let (reporter, delivery) = Reporter::new(Arc::clone(&self.shared.failures));
@@ -387,11 +391,13 @@ impl Producer {
     /// Checks that the record fits into a normal batch, or else into the largest batch that the
     /// channel accepts.
     fn check(&self, record: &NewRecord) -> Result<(), BuildError> {
-        let (headers, shared) = (record.headers(), &self.shared);
+        let headers = record.headers();
+        let shared = &self.shared;
         let fits = |lone_bytes_max| {
             let limits = shared.options.batch_limits(lone_bytes_max);
             limits.check(record.key.as_deref(), record.value.as_deref(), &headers)
         };
+
         match fits(0) {
             Err(BuildError::RecordTooLarge { .. }) => fits(shared.accepted_bytes_max())
                 .or_else(|error| shared.fits_compressed(record).then_some(()).ok_or(error)),
@@ -446,6 +452,7 @@ impl Producer {
             drop(queue.send(Queued::Flush(done)).await);
             ends.push(end);
         }
+
         let mut has_ended = false;
         for end in ends {
             has_ended |= end.await.is_err();
@@ -524,6 +531,7 @@ mod tests {
         let client = Client::new(cluster.profile.clone(), ClientOptions::default()).unwrap();
         let options = ProducerOptions { batch_records: 1, ..ProducerOptions::default() };
         let producer = client.producer(CHANNEL, options).await.unwrap();
+
         // The producer sends several batches at once only after the first acknowledgement.
         producer.send(NewRecord::value("first")).await.unwrap().await.unwrap();
         let refused = refusal(ErrorCode::InvalidBatch, Retry::Never);
@@ -531,10 +539,12 @@ mod tests {
             state.withheld.send_replace(true);
             state.faults.push_back(Fault::Refuse(refused));
         });
+
         let mut deliveries = Vec::new();
         for _ in 0..4 {
             deliveries.push(producer.send(NewRecord::value("behind")).await.unwrap());
         }
+
         let queue = producer.queues().pop().unwrap();
         eventually_async("the queue is empty", async || queue.capacity() == queue.max_capacity()).await;
         cluster.with(|state| state.withheld.send_replace(false));

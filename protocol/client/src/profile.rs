@@ -74,16 +74,19 @@ impl Profile {
         if file.nodes.is_empty() {
             return Err(wrong("nodes is empty".to_owned()));
         }
+
         for ProfileNode { id, native, .. } in &file.nodes {
             native
                 .parse::<Address>()
                 .map_err(|error| wrong(format!("node {id}: native = \"{native}\": {error}")))?;
         }
+
         let folder = path.parent().unwrap_or(Path::new("."));
         let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(|name| folder.join(name));
         let credentials = read_credentials([&ca, &cert, &key])?;
         if credentials.cluster() != file.cluster_id {
-            let (found, expected) = (credentials.cluster(), file.cluster_id);
+            let found = credentials.cluster();
+            let expected = file.cluster_id;
             return Err(wrong(format!("cluster_id is {expected}, but the certificates belong to {found}")));
         }
         Ok(Self { cluster: file.cluster_id, nodes: file.nodes, credentials })
@@ -91,7 +94,9 @@ impl Profile {
 }
 
 fn read_credentials([ca, cert, key]: [&Path; 3]) -> Result<Credentials, ClientError> {
-    let (ca_text, cert_text, key_text) = (read(ca)?, read(cert)?, read(key)?);
+    let ca_text = read(ca)?;
+    let cert_text = read(cert)?;
+    let key_text = read(key)?;
     Ok(Credentials::parse(
         &PemFile { path: ca, text: &ca_text },
         &PemFile { path: cert, text: &cert_text },
@@ -162,12 +167,14 @@ mod tests {
     #[test]
     fn a_client_takes_a_new_authority_without_having_seen_both() {
         let text = profile(CLUSTER, "{ id = 0, native = '127.0.0.1:9000' }");
-        let (old, new) = (folder_with(&text), folder_with(&text));
+        let old = folder_with(&text);
+        let new = folder_with(&text);
         let load = |folder: &Path| Profile::load(&folder.join("client.toml")).unwrap().credentials;
         let running = load(old.path());
         for name in ["ca.pem", "c.pem", "c.key"] {
             std::fs::copy(new.path().join(name), old.path().join(name)).unwrap();
         }
+
         assert!(reload(&running).unwrap());
         assert_eq!(running.own().trusted, load(new.path()).own().trusted);
     }
@@ -188,6 +195,7 @@ mod tests {
             let error = load(&profile).unwrap_err().to_string();
             assert!(error.contains(expected) && error.contains("client.toml"), "{error}");
         }
+
         let error = Profile::load(Path::new("/nowhere/client.toml")).unwrap_err();
         assert!(matches!(error, ClientError::ProfileFile { .. }), "{error}");
     }

@@ -146,6 +146,7 @@ impl Client {
         if turns == 1 {
             return max_wait;
         }
+
         let all_turns = max_wait.min(self.attempt() / 2);
         (all_turns / turns).max(TURN_MIN)
     }
@@ -190,6 +191,7 @@ impl ChannelStream {
                 allowed: "a name, for a commit",
             });
         };
+
         let positions = self.positions.iter().map(|(log, offset)| (*log, *offset));
         let changed: Vec<_> =
             positions.filter(|(log, offset)| self.committed.get(log) != Some(offset)).collect();
@@ -258,6 +260,7 @@ fn events_of(consumer: Consumer) -> BoxStream<'static, Event> {
         if has_failed {
             tokio::time::sleep(ERROR_PAUSE).await;
         }
+
         let event = match consumer.poll().await {
             Ok(fetched) => {
                 let records = fetched.records.into_iter();
@@ -307,6 +310,7 @@ impl PartitionWatcher {
         {
             return Ok(Vec::new());
         }
+
         let consumers =
             self.client.consumers(&info, count, &self.options.consumer, &|_| Start::Earliest).await?;
         self.known = info;

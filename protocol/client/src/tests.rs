@@ -67,6 +67,7 @@ async fn produced_records_are_consumed_in_order() {
     let options = ProducerOptions { codec: Codec::Lz4, ..small_batches() };
     let producer = client.producer(CHANNEL, options).await.unwrap();
     all_delivered(send(&producer, &values(0..500)).await).await;
+
     let summary = producer.close().await.unwrap();
     assert_eq!((summary.records(), summary.retries(), summary.duplicates()), (500, 0, 0));
     assert_eq!(summary.partitions[0].last_offset, Some(Offset(499)));
@@ -104,6 +105,7 @@ async fn a_retry_after_a_lost_answer_creates_no_duplicate() {
     all_delivered(send(&producer, &values(0..10)).await).await;
     cluster
         .with(|state| state.faults.extend([Fault::LoseAnswer, Fault::LoseRequest, Fault::DoneButUncertain]));
+
     let offsets = outcomes(send(&producer, &values(10..100)).await).await;
     assert_eq!(offsets.into_iter().map(Result::unwrap).collect::<Vec<_>>(), (10..100).collect::<Vec<_>>());
     assert_eq!(cluster.values(), values(0..100), "each once, in order");
@@ -158,6 +160,7 @@ async fn each_flush_and_the_close_report_a_failure_until_the_caller_takes_it() {
         });
         drop(producer.send(NewRecord::value("refused")).await.unwrap());
     };
+
     lose_one().await;
     let error = producer.flush().await.unwrap_err();
     assert!(matches!(error, ClientError::Undelivered { failed: 1, unknown: 0, .. }), "{error}");
@@ -222,6 +225,7 @@ fn each_type_of_a_public_signature_is_exported() {
             paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
             continue;
         }
+
         let source = std::fs::read_to_string(&path).unwrap();
         for item in source.split("\n    pub ").skip(1) {
             let is_function = item.lines().next().unwrap().contains("fn ");
@@ -247,6 +251,7 @@ async fn a_rejected_batch_fails_the_queued_ones_and_the_producer_continues() {
     let cluster = FakeCluster::start().await;
     let producer = client(&cluster).producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
+
     let too_large = refusal(ErrorCode::BatchTooLarge { bytes: 2, max: 1 }, Retry::Never);
     cluster.with(|state| state.faults.push_back(Fault::Refuse(too_large)));
     let failed = outcomes(send(&producer, &values(10..20)).await).await;
@@ -255,6 +260,7 @@ async fn a_rejected_batch_fails_the_queued_ones_and_the_producer_continues() {
         assert!(matches!(&error, ClientError::Refused { node: NodeId(0), .. }), "{error}");
         assert!(!error.may_have_committed());
     }
+
     let again = outcomes(send(&producer, &values(10..20)).await).await;
     assert!(again.into_iter().map(Result::unwrap).eq(10..20));
     assert_eq!(cluster.values(), values(0..20));
@@ -306,6 +312,7 @@ async fn a_timeout_after_a_sent_record_reports_an_unknown_outcome() {
     let cluster = FakeCluster::start().await;
     let uncertain = refusal(ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted);
     cluster.with(|state| state.always = Some(uncertain));
+
     let options = ProducerOptions { delivery_timeout: Duration::from_millis(300), ..small_batches() };
     let producer = client(&cluster).producer(CHANNEL, options).await.unwrap();
     for outcome in outcomes(send(&producer, &values(0..10)).await).await {
@@ -335,6 +342,7 @@ async fn a_timeout_before_sending_reports_not_committed() {
     // The timeout expires during the pause, so no attempt is in flight whose outcome is unknown.
     let busy = refusal(ErrorCode::Busy { retry_after_ms: 60_000 }, Retry::Here { after_ms: 60_000 });
     cluster.with(|state| state.always = Some(busy));
+
     let options = ProducerOptions { delivery_timeout: Duration::from_secs(2), ..small_batches() };
     let producer = client(&cluster).producer(CHANNEL, options).await.unwrap();
     for outcome in outcomes(send(&producer, &values(0..10)).await).await {
@@ -356,14 +364,17 @@ async fn a_silent_leader_is_replaced_by_the_next_one() {
     let producer = client.producer(CHANNEL, options).await.unwrap();
     let mut consumer =
         client.consumer(CHANNEL, 0, Start::Earliest, ConsumerOptions::default()).await.unwrap();
+
     all_delivered(send(&producer, &values(0..100)).await).await;
     cluster.kill(0);
     let late = send(&producer, &values(100..200)).await;
     cluster.with(|state| state.leader = 1);
+
     let started = tokio::time::Instant::now();
     for outcome in outcomes(late).await {
         outcome.unwrap();
     }
+
     assert!(started.elapsed() < long / 4, "only the watch reacts this fast: {:?}", started.elapsed());
     assert_eq!(cluster.values(), values(0..200));
     while consumer.position() < Offset(200) {
@@ -378,9 +389,11 @@ async fn a_node_that_wrongly_claims_to_lead_is_left() {
     let producer = client(&cluster).producer(CHANNEL, options).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
     cluster.with(|state| {
-        (state.stubborn, state.leader) = (true, 1);
+        state.stubborn = true;
+        state.leader = 1;
         state.faults.push_back(Fault::Ignore);
     });
+
     let offsets = outcomes(send(&producer, &values(10..20)).await).await;
     assert!(offsets.into_iter().map(Result::unwrap).eq(10..20));
 }
@@ -410,11 +423,13 @@ async fn a_poll_returns_a_limited_amount_of_decompressed_data() {
     for _ in 0..100 {
         drop(producer.send(NewRecord::value(zeros.clone())).await.unwrap());
     }
+
     producer.flush().await.unwrap();
     assert_eq!(producer.summary().records(), 100);
     let mut consumer =
         client.consumer(CHANNEL, 0, Start::Earliest, ConsumerOptions::default()).await.unwrap();
     let mut next = 0;
+
     while next < 100 {
         let records = consumer.poll().await.unwrap().records;
         assert!((1..=70).contains(&records.len()), "{}", records.len());
@@ -437,6 +452,7 @@ async fn a_poll_continues_after_batches_without_records() {
             log.map(|(base, bytes)| [&base.to_be_bytes()[..], &bytes[8..]].concat().into()).collect();
         state.end = 4;
     });
+
     // Each answer has one batch.
     let options =
         ConsumerOptions { max_bytes: 1, max_wait: Duration::from_millis(1), ..ConsumerOptions::default() };
@@ -458,6 +474,7 @@ async fn waiting_consumers_do_not_block_a_producer() {
         let mut consumer = client.consumer(CHANNEL, 0, Start::Earliest, options).await.unwrap();
         waiting.spawn(async move { consumer.poll().await.unwrap().records.len() });
     }
+
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
     while let Some(read) = waiting.join_next().await {
@@ -471,6 +488,7 @@ async fn a_dead_node_does_not_delay_requests_to_any_node() {
     let cluster = FakeCluster::start().await;
     cluster.kill(0);
     cluster.with(|state| state.leader = 1);
+
     let long = Duration::from_secs(60);
     let options = ClientOptions { connect_timeout: long, request_timeout: long, ..ClientOptions::default() };
     let client = Client::new(cluster.profile.clone(), options).unwrap();
@@ -500,6 +518,7 @@ async fn a_damaged_answer_is_an_error_and_nothing_is_skipped() {
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
     cluster.with(|state| state.corrupt_fetch = true);
+
     let mut consumer =
         client.consumer(CHANNEL, 0, Start::Earliest, ConsumerOptions::default()).await.unwrap();
     let error = consumer.poll().await.unwrap_err();
@@ -530,24 +549,29 @@ async fn invalid_arguments_are_reported_before_anything_is_sent() {
     let client = client(&cluster);
     let missing = client.producer("nothing", ProducerOptions::default()).await.unwrap_err();
     assert!(matches!(missing, ClientError::UnknownChannel { .. }), "{missing}");
+
     let partition =
         client.consumer(CHANNEL, 7, Start::Earliest, ConsumerOptions::default()).await.unwrap_err();
     assert!(
         matches!(partition, ClientError::UnknownPartition { partition: 7, partitions: 1, .. }),
         "{partition}"
     );
+
     let options = ProducerOptions { in_flight: 6, ..ProducerOptions::default() };
     assert!(matches!(
         client.producer(CHANNEL, options).await,
         Err(ClientError::Option { name: "in_flight", .. })
     ));
+
     // With a longer timeout, nodes could forget the producer before its retry.
     let options = ProducerOptions { delivery_timeout: Duration::MAX, ..ProducerOptions::default() };
     let refused = client.producer(CHANNEL, options).await.unwrap_err();
     assert!(matches!(refused, ClientError::Option { name: "delivery_timeout", .. }), "{refused}");
+
     let new = NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
     let exists = client.admin().create_channel(new).await.unwrap_err();
     assert_eq!(exists.reply().map(|reply| reply.code.clone()), Some(ErrorCode::ChannelExists));
+
     let large = NewRecord::value(vec![0; 2 << 20]);
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     let error = producer.send(large).await.unwrap_err();
@@ -565,6 +589,7 @@ async fn outdated_cluster_information_is_not_accepted() {
         cluster.with(|state| state.leader = leader);
         assert!(client(&cluster).admin().cluster().await.unwrap().current, "node {leader} is up to date");
     }
+
     let cluster = FakeCluster::start().await;
     cluster.with(|state| state.leader = 99);
     assert!(

@@ -41,6 +41,7 @@ impl ClusterUrl {
         if let Some(path) = url.strip_prefix("file://") {
             return Ok(Self::Profile(decoded(path)?.into()));
         }
+
         let rest =
             url.strip_prefix("tidelog://").ok_or("it begins with neither `tidelog://` nor `file://`")?;
         let (authority, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -61,6 +62,7 @@ impl ClusterUrl {
                 Some(_) | None => return Err("it has another parameter than `ca` and `token_file`"),
             }
         }
+
         let ca = ca.ok_or("it lacks the parameter `ca`, with the file `ca.pem` of the cluster")?;
         Ok(Self::Hosts { addresses, ca, login })
     }

@@ -98,7 +98,8 @@ impl Client {
         let info = self.active_channel(channel).await?;
         Box::pin(self.admin().create_share_group(&options.group, &options.settings)).await?;
         self.admin().subscribe(&options.group, channel, &[]).await?;
-        let (channel, takes) = (channel.to_owned(), watch::Sender::new(()));
+        let channel = channel.to_owned();
+        let takes = watch::Sender::new(());
         let subscription = Arc::new(Subscription { client: self.clone(), channel, options, takes });
         let taker = Arc::new(Mutex::new(Taker::new(subscription.clone(), &info)));
         Ok(Worker { subscription, taker })
@@ -147,6 +148,7 @@ impl Worker {
         if jobs.is_empty() {
             return (Ok(()), self.take(records_max).await);
         }
+
         let accepts = requests_of(jobs, AcknowledgeType::Accept);
         // The accept must not wait for another take of this worker.
         let Ok(mut taker) = self.taker.try_lock() else { return (self.accept(jobs).await, Ok(Vec::new())) };
@@ -156,6 +158,7 @@ impl Worker {
                 Box::pin(taker.take(records_max, Some(Instant::now())))
             );
         };
+
         let (is_accepted, taken) = taker.take_at(node, records_max, accepts).await;
         drop(taker);
         (if is_accepted { Ok(()) } else { Box::pin(self.accept(jobs)).await }, taken)
@@ -248,9 +251,11 @@ impl Subscription {
         let Some(own) = requests.pop() else { return Ok(()) };
         let mut others = JoinSet::new();
         for request in requests {
-            let (subscription, report) = (self.clone(), report.clone());
+            let subscription = self.clone();
+            let report = report.clone();
             others.spawn(async move { subscription.send(request, kind, report).await });
         }
+
         let result = self.send(own, kind, report).await;
         others.join_all().await.into_iter().fold(result, Result::and)
     }
@@ -261,7 +266,8 @@ impl Subscription {
         kind: AcknowledgeType,
         report: Option<FailureReport>,
     ) -> Result<(), ClientError> {
-        let (log, group) = (records.log, self.options.group.clone());
+        let log = records.log;
+        let group = self.options.group.clone();
         let request = Request::Queues(QueueRequest::Acknowledge { group, records, report });
         let call = self.client.call_of(leader_of(&self.channel, log), &request);
         match self.client.try_call(&call).await {
@@ -286,6 +292,7 @@ fn requests_of(jobs: &[Job], kind: AcknowledgeType) -> Vec<Acknowledgements> {
     for job in jobs {
         locks.entry((job.log, job.token)).or_default().insert(job.record.offset);
     }
+
     let mut requests = Vec::new();
     for ((log, holder), offsets) in locks {
         let mut ranges: Vec<Acknowledgement> = Vec::new();
@@ -295,6 +302,7 @@ fn requests_of(jobs: &[Job], kind: AcknowledgeType) -> Vec<Acknowledgements> {
                 _ => ranges.push(Acknowledgement { first: offset, last: offset, kind }),
             }
         }
+
         let request = |ranges: &[Acknowledgement]| Acknowledgements { log, holder, ranges: ranges.to_vec() };
         requests.extend(ranges.chunks(ITEMS_PER_REQUEST_MAX).map(request));
     }
@@ -311,7 +319,8 @@ mod tests {
     use super::*;
 
     fn job(partition: u32, token: u64, offset: u64) -> Job {
-        let (offset, timestamp) = (Offset(offset), TimestampMs::ZERO);
+        let offset = Offset(offset);
+        let timestamp = TimestampMs::ZERO;
         let record = Record { offset, timestamp, key: None, value: None, headers: Vec::new() };
         let log = LogId { generation: Generation(1), partition: Partition(partition) };
         Job { record, log, deliveries: 1, token, jobs_max: None, lock: Duration::ZERO }

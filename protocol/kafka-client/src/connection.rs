@@ -145,11 +145,13 @@ impl Connection {
             asked: 0,
             answered: 0,
         };
+
         let request = Request::ApiVersions(ApiVersionsRequest::default());
         if let Response::ApiVersions(response) = connection.before_login(&request).await? {
             connection.check(ApiKey::ApiVersions, response.error_code, None)?;
             connection.versions = response.api_keys;
         }
+
         connection.log_in().await?;
         connection.response_bytes_max = KAFKA_FRAME_BYTES_MAX;
         Ok(connection)
@@ -183,6 +185,7 @@ impl Connection {
         if api == ApiKey::ApiVersions {
             return Ok(0);
         }
+
         let (first, last) = api.client_versions().into_inner();
         api.client_version(&self.versions).ok_or_else(|| Fault::Version {
             address: self.address.clone(),
@@ -249,6 +252,7 @@ impl Connection {
             } else {
                 self.input.reserve(READ_BYTES);
             }
+
             let (moved, is_write) = tokio::select! {
                 biased;
                 read = self.reader.read_buf(&mut self.input) => (read, false),
@@ -277,6 +281,7 @@ impl Connection {
         if code == ErrorCode::NONE {
             return Ok(());
         }
+
         let message = message.map(|message| format!(": {}", printable(message))).unwrap_or_default();
         Err(Fault::Refused { address: self.address.clone(), api, code, message })
     }

@@ -60,6 +60,7 @@ impl Login {
         };
         let message = client.message().await?;
         choose(connection, BEARER).await?;
+
         let refusal = match authenticate(connection, message).await {
             Ok(answer) if answer.is_empty() => return Ok(()),
             // Kafka refuses with a JSON text, and without an error code.
@@ -90,6 +91,7 @@ impl Password {
         };
         let mut random = [0_u8; 16];
         getrandom(&mut random, GetRandomFlags::empty()).map_err(|error| connection.failed(error.into()))?;
+
         let nonce = format!("{:032x}", u128::from_le_bytes(random));
         let challenge = authenticate(connection, format!("n,,{}", self.first_message(&nonce))).await?;
         // Many iterations take a second, which the other tasks of a node cannot spare.
@@ -99,6 +101,7 @@ impl Password {
             let expected = format!("challenge with our nonce, a salt, and {min} to {max} iterations");
             return Err(connection.unproven(expected));
         };
+
         if authenticate(connection, proof).await?.split(',').next() != Some(signature.as_str()) {
             return Err(connection.unproven("signature that proves that it knows the user".to_owned()));
         }
@@ -119,6 +122,7 @@ impl Password {
         if !ITERATIONS.contains(&iterations.get()) {
             return None;
         }
+
         // `biws` is the header `n,,` in Base64.
         let unsigned = format!("c=biws,r={nonces}");
         let messages = format!("{},{challenge},{unsigned}", self.first_message(nonce));
@@ -160,7 +164,8 @@ mod tests {
     /// The example in RFC 7677.
     #[test]
     fn scram_has_the_messages_of_the_standard_and_refuses_a_weak_or_foreign_challenge() {
-        let (hash, nonce) = (ScramHash::Sha256, "rOprNGfwEbeRWgbNEkqO");
+        let hash = ScramHash::Sha256;
+        let nonce = "rOprNGfwEbeRWgbNEkqO";
         let login = |user: &str| Password {
             mechanism: Mechanism::Scram(hash),
             user: user.to_owned(),

@@ -56,6 +56,7 @@ impl OauthClient {
         let url = url.ok_or_else(|| {
             format!("`{URL_KEY}` is missing or wrong: write the provider's https:// address for tokens")
         })?;
+
         for implied in [
             "sasl.oauthbearer.method",
             "sasl.oauthbearer.header.urlencode",
@@ -63,6 +64,7 @@ impl OauthClient {
         ] {
             properties.remove(implied);
         }
+
         let options = jaas_options(jaas);
         let mut value = |key: &str, option: &str| {
             let [short, long] = ["", "client.credentials."]
@@ -71,10 +73,12 @@ impl OauthClient {
                 .or(long)
                 .or_else(|| options.iter().find(|(name, _)| name == option).map(|(_, value)| value.clone()))
         };
+
         let missing = |key: &str| format!("the login has no `sasl.oauthbearer.{key}`: add it");
         let id = value("client.id", "clientId").ok_or_else(|| missing("client.id"))?;
         let secret = value("client.secret", "clientSecret").ok_or_else(|| missing("client.secret"))?;
-        let (scope, listed) = (value("scope", "scope"), value("extensions", "").unwrap_or_default());
+        let scope = value("scope", "scope");
+        let listed = value("extensions", "").unwrap_or_default();
         let of_java = options
             .iter()
             .filter_map(|(name, value)| Some(format!("{}={value}", name.strip_prefix("extension_")?)));
@@ -100,7 +104,8 @@ impl OauthClient {
     }
 
     async fn fetch(&self) -> Result<String, Fault> {
-        let (asked, address) = (Instant::now(), self.url.origin().ascii_serialization());
+        let asked = Instant::now();
+        let address = self.url.origin().ascii_serialization();
         let unreachable = |cause: String| Fault::Connection {
             address: address.clone(),
             source: std::io::Error::other(cause),
@@ -109,6 +114,7 @@ impl OauthClient {
         if status == 429 || status >= 500 {
             return Err(unreachable(format!("the provider answers with status {status}")));
         }
+
         let Some(token) = answer.get("access_token").and_then(Value::as_str) else {
             let code = printable(answer.get("error").and_then(Value::as_str).unwrap_or("no token"));
             return Err(Fault::Token {
@@ -116,6 +122,7 @@ impl OauthClient {
                 cause: format!("the provider answers with status {status} and {code}"),
             });
         };
+
         let life = Duration::from_secs(answer.get("expires_in").and_then(Value::as_u64).unwrap_or(0));
         self.forget();
         tokens().push((self.clone(), token.to_owned(), asked + SHARED_MAX.min(life / 2)));
@@ -137,6 +144,7 @@ impl OauthClient {
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut response = request.body(format!("grant_type=client_credentials{scope}")).send().await?;
         let mut body = Vec::new();
+
         while body.len() <= ANSWER_BYTES_MAX
             && let Some(chunk) = response.chunk().await?
         {

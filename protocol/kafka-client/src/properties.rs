@@ -23,11 +23,13 @@ impl Properties {
     /// The last value of a key holds. Relative paths in values start at `folder`.
     #[must_use]
     pub fn parse(text: &str, folder: &Path) -> Self {
-        let (mut values, mut lines) = (BTreeMap::new(), text.lines().map(str::trim_start));
+        let mut values = BTreeMap::new();
+        let mut lines = text.lines().map(str::trim_start);
         while let Some(line) = lines.next() {
             if line.is_empty() || line.starts_with(['#', '!']) {
                 continue;
             }
+
             let (key, rest) = line.split_at(line.find(['=', ':', ' ', '\t']).unwrap_or(line.len()));
             let rest = rest.trim_start();
             let mut value = rest.strip_prefix(['=', ':']).unwrap_or(rest).to_owned();
@@ -95,7 +97,8 @@ pub(crate) fn pem_lines(value: &str) -> String {
 }
 
 fn unescape(text: &str) -> String {
-    let (mut plain, mut letters) = (String::new(), text.chars());
+    let mut plain = String::new();
+    let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         if letter != '\\' {
             plain.push(letter);

@@ -60,19 +60,23 @@ fn login(properties: &mut Properties) -> Result<Login, String> {
         let authorities = authorities.map(|pem| pem.certificates()).transpose()?;
         return Ok(Login::Token(Box::new(OauthClient::of(properties, &jaas, authorities)?)));
     }
+
     let Some(mechanism) = Mechanism::ALL.into_iter().find(|one| one.name().eq_ignore_ascii_case(&name))
     else {
         return Err(format!(
             "`sasl.mechanism` is {name}: use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER"
         ));
     };
+
     let mut credential = |name: &str| {
         let value = properties.take(&format!("sasl.{name}")).or_else(|| jaas_option(&jaas, name));
         value.ok_or_else(|| {
             format!("the login has no {name}: add `sasl.{name}`, or `sasl.jaas.config` with it")
         })
     };
-    let (user, password) = (credential("username")?, credential("password")?);
+
+    let user = credential("username")?;
+    let password = credential("password")?;
     Ok(Login::Password(Arc::new(Password { mechanism, user, password })))
 }
 
@@ -83,6 +87,7 @@ fn tls(properties: &mut Properties) -> Result<Arc<ClientConfig>, String> {
                     the key, and name the authority in `ssl.ca.location`"
             .to_owned());
     }
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let chains =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots(properties)?), Arc::clone(&provider));
@@ -90,6 +95,7 @@ fn tls(properties: &mut Properties) -> Result<Arc<ClientConfig>, String> {
         chains.build().map_err(|error| format!("{error}: name the authority in `ssl.ca.location`"))?;
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
+
     // Java switches the check of the host off with an empty value, librdkafka with `none`.
     let identification = properties.remove("ssl.endpoint.identification.algorithm");
     let builder = if identification.is_some_and(|name| name.is_empty() || name.eq_ignore_ascii_case("none")) {
@@ -147,7 +153,8 @@ impl Pem {
 
     /// The file of Java's `keystore` or `truststore`.
     fn of_store(properties: &mut Properties, store: &str) -> Result<Option<Self>, String> {
-        let (key, kind) = (format!("ssl.{store}.location"), properties.take(&format!("ssl.{store}.type")));
+        let key = format!("ssl.{store}.location");
+        let kind = properties.take(&format!("ssl.{store}.type"));
         let Some(path) = properties.take(&key) else { return Ok(None) };
         if !kind.is_some_and(|kind| kind.eq_ignore_ascii_case("PEM")) {
             return Err(format!(

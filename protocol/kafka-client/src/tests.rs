@@ -107,7 +107,9 @@ async fn tls_shows_the_client_certificate_and_checks_the_authority_and_the_host(
     fn file(text: &str) -> PemFile<'_> {
         PemFile { path: Path::new("test.pem"), text }
     }
-    let (authority, stranger) = (HostAuthority::create().unwrap(), HostAuthority::create().unwrap());
+
+    let authority = HostAuthority::create().unwrap();
+    let stranger = HostAuthority::create().unwrap();
     let server = authority.issue_server(&["localhost".parse().unwrap()]).unwrap();
     let user = authority.issue_user("shop").unwrap();
     let tls =
@@ -117,8 +119,8 @@ async fn tls_shows_the_client_certificate_and_checks_the_authority_and_the_host(
     let set = |key: &str, pem: &str| format!("{key}={}\n", pem.trim().replace('\n', " \\\n  "));
     let anonymous =
         format!("security.protocol=ssl\n{}", set("ssl.truststore.certificates", authority.cert_pem()));
-    let (chain, key) =
-        (set("ssl.keystore.certificate.chain", &user.cert), set("ssl.keystore.key", &user.key));
+    let chain = set("ssl.keystore.certificate.chain", &user.cert);
+    let key = set("ssl.keystore.key", &user.key);
     let strict = format!("{anonymous}{chain}{key}");
     let any_host = format!("{strict}ssl.endpoint.identification.algorithm=\n");
     let foreign = format!("{any_host}{}", set("ssl.truststore.certificates", stranger.cert_pem()));
@@ -153,6 +155,7 @@ fn a_setting_that_is_not_supported_is_refused_with_the_next_step() {
     let key_alone = format!("SSL\nssl.ca.pem={pem}\nssl.key.pem=sesame");
     let no_key = format!("{key_alone}\nssl.certificate.pem={pem}");
     let misplaced = format!("SSL\nssl.ca.pem={pem}\nssl.key.location=-----BEGIN PRIVATE KEY-----\\nsesame");
+
     for (properties, expected) in [
         (misplaced.as_str(), "`ssl.key.location` names no file"),
         ("TLS", "write PLAINTEXT, SSL"),

@@ -309,6 +309,7 @@ impl Field for OperationBits {
         if bits >> Operation::ALL.len() != 0 {
             return Err(MalformedField { field, problem: "unknown" });
         }
+
         let named = Operation::ALL.into_iter().enumerate().filter(|(place, _)| bits >> place & 1 == 1);
         Ok(Self(named.map(|(_, operation)| operation).collect()))
     }
@@ -334,6 +335,7 @@ impl Operation {
         if text == "all" {
             return Ok(Self::ALL.into());
         }
+
         let named = |name: &str| Self::ALL.into_iter().find(|operation| operation.name() == name.trim());
         text.split(',').map(|name| named(name).ok_or(InvalidAccess::Operation)).collect()
     }
@@ -441,15 +443,19 @@ mod tests {
         {
             assert_eq!(text.parse::<Principal>().map(|principal| principal.to_string()), Ok(text.to_owned()));
         }
+
         for text in ["", "alice", "user:", "user:a*b", "user:a,b", "user:a b", "User:alice", "anonymous:x"] {
             assert_eq!(text.parse::<Principal>(), Err(InvalidAccess::Principal), "{text}");
         }
+
         for text in ["cluster", "channel:orders", "channel:orders-*", "channel:*", "group:my group"] {
             assert_eq!(text.parse::<Resource>().map(|resource| resource.to_string()), Ok(text.to_owned()));
         }
+
         for text in ["", "orders", "channel:", "topic:orders", "cluster:x"] {
             assert_eq!(text.parse::<Resource>(), Err(InvalidAccess::Resource), "{text}");
         }
+
         for text in ["all", "read", "read,write,describe-configs"] {
             let operations = Operation::parse_list(text).unwrap();
             assert_eq!(Operation::list_text(&operations), text);
@@ -475,6 +481,7 @@ mod tests {
         ] {
             assert_eq!(principal(rule).covers(&principal(name)), expected, "{rule} {name}");
         }
+
         let orders: Resource = "channel:orders-*".parse().unwrap();
         assert!(orders.covers(ResourceKind::Channel, "orders-eu"));
         assert!(
@@ -507,6 +514,7 @@ mod tests {
             stored_key: secret.clone(),
             server_key: secret,
         };
+
         let keys = UserKeys { sha256: Some(keys.clone()), sha512: Some(keys) };
         assert!(!format!("{keys:?}").contains("77"));
         assert!(!keys.is_valid(), "the keys of SHA-512 have 64 bytes");

@@ -153,6 +153,7 @@ pub(crate) fn sign(
         let seconds = u64::try_from(end.get() / 1000).unwrap_or(0).min(EXPIRES_MAX_SECONDS);
         params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
     }
+
     let cert = params.signed_by(&key, issuer).map_err(generate)?;
     Ok(PemPair { cert: cert.pem(), key: key.serialize_pem() })
 }

@@ -47,7 +47,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 
 impl Credentials {
     pub(crate) fn unusable(&self, reason: &str) -> TlsError {
-        let (cert, key) = (self.cert_path.clone(), self.key_path.clone());
+        let cert = self.cert_path.clone();
+        let key = self.key_path.clone();
         TlsError::Mismatch { cert, key, reason: reason.to_owned() }
     }
 }
@@ -82,6 +83,7 @@ pub fn server_config(credentials: &Credentials, protocol: Protocol) -> Result<qu
         .map_err(|error| credentials.unusable(&error.to_string()))?
         .with_client_cert_verifier(clients)
         .with_cert_resolver(resolver);
+
     tls.send_tls13_tickets = 0;
     tls.alpn_protocols = vec![protocol.alpn().as_bytes().to_vec()];
     let quic = QuicServerConfig::try_from(tls).map_err(|error| credentials.unusable(&error.to_string()))?;
@@ -103,6 +105,7 @@ pub fn client_config(credentials: &Credentials, protocol: Protocol) -> Result<qu
         .dangerous() // The verifier is the library's own, which only words refusals better.
         .with_custom_certificate_verifier(servers)
         .with_client_cert_resolver(resolver);
+
     tls.resumption = Resumption::disabled();
     tls.alpn_protocols = vec![protocol.alpn().as_bytes().to_vec()];
     let quic = QuicClientConfig::try_from(tls).map_err(|error| credentials.unusable(&error.to_string()))?;
@@ -128,6 +131,7 @@ pub fn login_config(ca: &PemFile<'_>) -> Result<(quinn::ClientConfig, ClusterId)
         .dangerous() // The verifier is the library's own, with the name of the node that answers.
         .with_custom_certificate_verifier(verify::any_node(trust))
         .with_no_client_auth();
+
     tls.resumption = Resumption::disabled();
     tls.alpn_protocols = vec![Protocol::Native.alpn().as_bytes().to_vec()];
     let quic = QuicClientConfig::try_from(tls).map_err(|error| unusable(error.to_string()))?;

@@ -72,17 +72,22 @@ impl Credentials {
                 });
             }
         };
+
         if found != cluster {
-            let (cert, ca) = (cert.path.to_path_buf(), ca.path.to_path_buf());
+            let cert = cert.path.to_path_buf();
+            let ca = ca.path.to_path_buf();
             return Err(TlsError::ClusterMismatch { cert, ca, expected: cluster, found });
         }
+
         let key_der = PrivateKeyDer::from_pem_slice(key.text.as_bytes())
             .map_err(|error| TlsError::Key { path: key.path.to_path_buf(), found: error.to_string() })?;
-        let (cert_path, key_path) = (cert.path.to_path_buf(), key.path.to_path_buf());
+        let cert_path = cert.path.to_path_buf();
+        let key_path = key.path.to_path_buf();
         let resolver = CertResolver::new(configs::pair(cert_der, key_der, &cert_path, &key_path)?);
         let trust = Trust::new(authorities, cluster, holder.clone())
             .map_err(|found| TlsError::Certificate { path: ca.path.to_path_buf(), found })?;
-        let (trust, ca_path) = (watch::Sender::new(Arc::new(trust)), ca.path.to_path_buf());
+        let trust = watch::Sender::new(Arc::new(trust));
+        let ca_path = ca.path.to_path_buf();
         Ok(Self { trust, resolver, ca_path, cert_path, key_path, cluster, holder })
     }
 
@@ -93,7 +98,8 @@ impl Credentials {
     /// # Errors
     /// As [`Credentials::replace`], and if no authority stays: that would cut a node off from all others.
     pub fn renew(&self, newer: &Self, now: TimestampMs) -> Result<bool> {
-        let (trust, old) = (newer.trusted(), self.trusted());
+        let trust = newer.trusted();
+        let old = self.trusted();
         let keeps_authority = old.authorities.ids().into_iter().any(|id| trust.authorities.contains(id));
         if newer.cluster == self.cluster && !keeps_authority {
             let reason = "it comes with another authority, and without any that this process trusts now";
@@ -116,10 +122,14 @@ impl Credentials {
                 newer.holder, newer.cluster, self.holder, self.cluster
             )));
         }
-        let (pair, trust, old) = (newer.resolver.current(), newer.trusted(), self.trusted());
+
+        let pair = newer.resolver.current();
+        let trust = newer.trusted();
+        let old = self.trusted();
         if pair.cert == self.resolver.current().cert && trust.authorities == old.authorities {
             return Ok(false);
         }
+
         let since_1970 = Duration::from_millis(u64::try_from(now.get()).unwrap_or(0));
         let verified = trust.verify_client(&pair.cert, &[], UnixTime::since_unix_epoch(since_1970));
         verified.map_err(|error| refused(error.to_string()))?;
@@ -156,7 +166,8 @@ impl Credentials {
     /// # Errors
     /// [`TlsError::NoCertificate`], also if its authority was dropped since the handshake.
     pub fn peer(&self, connection: &quinn::Connection) -> Result<PeerCertificate> {
-        let (holder, cert) = (peer::peer_holder(connection, self.cluster)?, peer::certificate(connection)?);
+        let holder = peer::peer_holder(connection, self.cluster)?;
+        let cert = peer::certificate(connection)?;
         let id = id_of(&cert).ok_or(TlsError::NoCertificate)?;
         let authority = self.trusted().authorities.issuer_of(&[cert]).ok_or(TlsError::NoCertificate)?;
         Ok(PeerCertificate { purpose: CertificatePurpose::Node, holder: holder.to_string(), id, authority })
@@ -232,7 +243,8 @@ pub(crate) fn names_of(cert: &CertificateDer<'_>) -> Option<(Holder, ClusterId)>
 pub(crate) fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
     let (_, cert) = parse_x509_certificate(cert).ok()?;
     let mut names = cert.subject().iter_common_name();
-    let (first, is_only) = (names.next()?, names.next().is_none());
+    let first = names.next()?;
+    let is_only = names.next().is_none();
     let is_text = matches!(first.attr_value().tag(), Tag::Utf8String | Tag::PrintableString);
     let name = first.as_str().ok()?;
     (is_text && is_only && !name.is_empty()).then(|| name.to_owned())

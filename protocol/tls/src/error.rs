@@ -202,10 +202,13 @@ impl fmt::Display for Validity {
 
 /// Formats a time as RFC 3339. Uses the last day of the year 9999 for later times.
 fn date(time: UnixTime) -> String {
-    let (first, last) = (date_time_ymd(1970, 1, 1), date_time_ymd(9999, 12, 31));
+    let first = date_time_ymd(1970, 1, 1);
+    let last = date_time_ymd(9999, 12, 31);
     let since_1970 = std::time::Duration::from_secs(time.as_secs());
     let time = if since_1970 < last - first { first + since_1970 } else { last };
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let year = time.year();
+    let month = u8::from(time.month());
+    let day = time.day();
     let (hour, minute, second) = time.to_hms();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }

@@ -23,6 +23,7 @@ mod tests {
         let unlimited = authority.issue_client("c").unwrap();
         let file = crate::PemFile { path: std::path::Path::new("c.pem"), text: &unlimited.cert };
         assert_eq!(of(&crate::credentials::certificate(&file).unwrap()), None);
+
         let end = TimestampMs(1_900_000_000_000);
         let pair = authority.expiring(end).issue_client("c").unwrap();
         let file = crate::PemFile { path: std::path::Path::new("c.pem"), text: &pair.cert };
@@ -31,6 +32,7 @@ mod tests {
         for length in 0..cert.len() {
             assert_eq!(of(&CertificateDer::from(&cert[..length])), None, "cut after {length}");
         }
+
         let mut bytes = cert.to_vec();
         for at in 0..bytes.len() {
             bytes[at] ^= 0xff;

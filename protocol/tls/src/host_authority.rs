@@ -57,6 +57,7 @@ impl HostAuthority {
         if common_name(&der) != Some(authority_name(&pair)) {
             return Err(TlsError::NotAHostAuthority { path: cert.path.to_path_buf() });
         }
+
         let issuer = Issuer::new(authority_params(&pair), pair);
         Ok(Self { cert: cert.text.to_owned(), issuer, expires: None })
     }

@@ -117,13 +117,15 @@ impl HostCredentials {
     /// # Errors
     /// [`TlsError::ExpiredHost`] if the certificate has expired at `now`. The old one stays in use.
     pub fn renew(&self, newer: &Self, now: TimestampMs) -> Result<bool> {
-        let (newer, old) = (newer.current(), self.current());
+        let newer = newer.current();
+        let old = self.current();
         if (&newer.chain, &newer.client_ca) == (&old.chain, &old.client_ca) {
             return Ok(false);
         }
         if newer.expires().is_some_and(|end| end <= now) {
             return Err(TlsError::ExpiredHost { path: newer.path.clone() });
         }
+
         self.0.send_replace(newer);
         Ok(true)
     }
@@ -192,6 +194,7 @@ impl HostCredentials {
         let (Some(inner), Some(authorities)) = (current.users.clone(), &current.client_ca) else {
             return Err(refused("the server knows no authority for users"));
         };
+
         // The error of the TLS library does not say which certificate is revoked.
         let revoked = Arc::new(OnceLock::new());
         let noted = Arc::clone(&revoked);
@@ -201,6 +204,7 @@ impl HostCredentials {
             noted.get_or_init(|| TlsError::Revoked { holder, id }.to_string());
             true
         });
+
         let config = builder().map_err(|error| HandshakeError::Protocol(error.to_string()))?;
         let config = config.with_client_cert_verifier(Arc::new(Unrevoked { inner, is_revoked }));
         let config = finished(config.with_cert_resolver(Arc::clone(&current.open.cert_resolver)));
@@ -212,7 +216,8 @@ impl HostCredentials {
         let name = name.ok_or_else(|| refused("its common name is not the name of a user"))?;
         let ids = chain.first().and_then(id_of).zip(authorities.issuer_of(chain));
         let (id, authority) = ids.ok_or_else(|| refused("it has just expired"))?;
-        let (purpose, holder) = (CertificatePurpose::Kafka, user_holder(&name));
+        let purpose = CertificatePurpose::Kafka;
+        let holder = user_holder(&name);
         Ok((stream, CertifiedUser { name, certificate: PeerCertificate { purpose, holder, id, authority } }))
     }
 }
@@ -254,6 +259,7 @@ fn users_of(file: &PemFile<'_>) -> Result<(Authorities, Arc<dyn ClientCertVerifi
     for authority in certificates(file).map_err(wrong)? {
         roots.add(authority).map_err(|error| wrong(error.to_string()))?;
     }
+
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build();
     Ok((Authorities::parse(file)?, verifier.map_err(|error| wrong(error.to_string()))?))
 }

@@ -27,7 +27,8 @@ where
     F: Future<Output = Result<T, E>> + Send + 'static,
 {
     let mut attempts = attempts.into_iter();
-    let (mut under_way, mut failures) = (JoinSet::new(), Vec::new());
+    let mut under_way = JoinSet::new();
+    let mut failures = Vec::new();
     loop {
         let joined = if let Some(attempt) = attempts.next() {
             under_way.spawn(attempt);

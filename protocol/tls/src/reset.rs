@@ -36,6 +36,7 @@ impl ResetKey {
         };
         let hash = suite.hkdf_provider;
         let mut key = [0; LEN];
+
         // 32 bytes are one block of SHA-256, which the expansion always provides.
         let expanded = hash.extract_from_secret(None, secret).expand_slice(&[CONTEXT], &mut key);
         assert!(expanded.is_ok(), "HKDF-SHA256 provides 32 bytes");

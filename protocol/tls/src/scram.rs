@@ -233,6 +233,7 @@ mod tests {
         let proof = bytes("747cdb65aa56224e2352137e52d7bdcad6a0f738df30782caa69a2cfb0277554");
         let signature = keys.hash.hmac(&keys.stored_key, messages.as_bytes());
         let client_key: Vec<u8> = proof.iter().zip(signature).map(|(one, other)| one ^ other).collect();
+
         assert!(keys.is_client_key(&client_key));
         let expected = bytes("eabae24d1062db75a9451ff0b6ea7e98c8546549ff741e672d3251b2397de46e");
         assert_eq!(keys.hash.hmac(&keys.server_key, messages.as_bytes()), expected);
@@ -251,11 +252,13 @@ mod tests {
 
     #[test]
     fn only_the_password_itself_matches() {
-        let (cluster, user) = (ClusterId(7), "alice");
+        let cluster = ClusterId(7);
+        let user = "alice";
         let stored = user_keys(cluster, user, "open sesame");
         assert!(stored.is_valid() && has_usual_salt(&stored, cluster, user));
         assert_eq!((salt_cluster(&stored, user), salt_cluster(&stored, "bob")), (Some(cluster), None));
         assert!(!has_usual_salt(&stored, cluster, "bob") && !has_usual_salt(&stored, ClusterId(8), user));
+
         for keys in HASHES.map(|hash| ScramKeys::of_user(&stored, hash).unwrap()) {
             assert!(keys.matches_password("open sesame"));
             for wrong in ["", "open sesame ", "Open sesame"] {

@@ -49,13 +49,15 @@ mod tests {
     #[test]
     fn the_socket_buffers_a_burst_while_the_process_waits() {
         let here = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-        let (sender, receiver) = (udp_socket(here).unwrap(), udp_socket(here).unwrap());
+        let sender = udp_socket(here).unwrap();
+        let receiver = udp_socket(here).unwrap();
         let plain = UdpSocket::bind(here).unwrap();
         let buffer_bytes = |socket| SockRef::from(socket).recv_buffer_size().unwrap();
         let burst = buffer_bytes(&plain) / 1200;
         for _ in 0..burst {
             sender.send_to(&[7; 1200], receiver.local_addr().unwrap()).unwrap();
         }
+
         // On a busy machine the system may deliver them a moment later.
         receiver.set_read_timeout(Some(std::time::Duration::from_secs(10))).unwrap();
         let waited = (0..burst).take_while(|_| receiver.recv(&mut [0; 1500]).is_ok()).count();

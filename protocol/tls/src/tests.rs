@@ -21,8 +21,9 @@ fn file<'a>(path: &'a str, text: &'a str) -> PemFile<'a> {
 }
 
 fn credentials(authority: &Authority, pair: &PemPair) -> Credentials {
-    let (ca, cert, key) =
-        (file("ca.pem", authority.cert_pem()), file("c.pem", &pair.cert), file("c.key", &pair.key));
+    let ca = file("ca.pem", authority.cert_pem());
+    let cert = file("c.pem", &pair.cert);
+    let key = file("c.key", &pair.key);
     Credentials::parse(&ca, &cert, &key).unwrap()
 }
 
@@ -49,6 +50,7 @@ async fn connect(
     let (endpoint, address) = listen(server);
     let mut dialler = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     dialler.set_default_client_config(client_config(client, protocol).unwrap());
+
     let dial = async {
         let connection = dialler.connect(address, name).unwrap().await.map_err(|error| error.to_string())?;
         // The listener checks the client's certificate after the client has completed its
@@ -56,6 +58,7 @@ async fn connect(
         connection.accept_uni().await.map_err(|error| error.to_string())?;
         Ok(connection)
     };
+
     let accept = async {
         let connection = endpoint.accept().await.unwrap().await.map_err(|error| error.to_string())?;
         connection.open_uni().await.unwrap().write_all(b"welcome").await.unwrap();
@@ -67,10 +70,13 @@ async fn connect(
 #[tokio::test]
 async fn nodes_of_a_cluster_connect_and_identify_each_other() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (zero, one) = (node(&authority, 0), node(&authority, 1));
+    let zero = node(&authority, 0);
+    let one = node(&authority, 1);
     assert_eq!((zero.cluster(), zero.holder()), (CLUSTER, &Holder::Node(NodeId(0))));
+
     let (dialled, accepted) = connect(&zero, &one, &node_name(NodeId(0), CLUSTER), Protocol::Peer).await;
-    let (dialled, accepted) = (dialled.unwrap(), accepted.unwrap());
+    let dialled = dialled.unwrap();
+    let accepted = accepted.unwrap();
     expect_node(&dialled, CLUSTER, NodeId(0)).unwrap();
     expect_node(&accepted, CLUSTER, NodeId(1)).unwrap();
     let wrong = expect_node(&accepted, CLUSTER, NodeId(2)).unwrap_err();
@@ -80,15 +86,18 @@ async fn nodes_of_a_cluster_connect_and_identify_each_other() {
 #[tokio::test]
 async fn an_address_that_leads_to_another_node_is_refused() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (zero, one) = (node(&authority, 0), node(&authority, 1));
+    let zero = node(&authority, 0);
+    let one = node(&authority, 1);
     let (dialled, _) = connect(&zero, &one, &node_name(NodeId(2), CLUSTER), Protocol::Peer).await;
     assert!(dialled.unwrap_err().contains("not valid for name"));
 }
 
 #[tokio::test]
 async fn another_cluster_is_refused_naming_both_on_either_side() {
-    let (ours, theirs) = (Authority::create(CLUSTER).unwrap(), Authority::create(OTHER).unwrap());
-    let (listener, foreign) = (node(&ours, 0), node(&theirs, 1));
+    let ours = Authority::create(CLUSTER).unwrap();
+    let theirs = Authority::create(OTHER).unwrap();
+    let listener = node(&ours, 0);
+    let foreign = node(&theirs, 1);
     let (dialled, _) = connect(&listener, &foreign, &node_name(NodeId(0), CLUSTER), Protocol::Peer).await;
     let text = dialled.unwrap_err();
     assert!(text.contains("E1411") && text.contains(&CLUSTER.to_string()), "{text}");
@@ -110,6 +119,7 @@ async fn both_ends_report_the_date_and_the_clock_for_an_expired_certificate() {
         };
     let (endpoint, address) = listen(&zero);
     let mut dialler = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+
     dialler.set_default_client_config(client_config(&old, Protocol::Peer).unwrap());
     let dial = async {
         let connection = dialler.connect(address, &name).unwrap().await?;
@@ -126,10 +136,12 @@ async fn both_ends_report_the_date_and_the_clock_for_an_expired_certificate() {
 /// The connecting node trusts the listener, but another authority issued its own certificate.
 #[tokio::test]
 async fn a_certificate_of_another_cluster_is_refused_by_the_listener() {
-    let (ours, theirs) = (Authority::create(CLUSTER).unwrap(), Authority::create(OTHER).unwrap());
+    let ours = Authority::create(CLUSTER).unwrap();
+    let theirs = Authority::create(OTHER).unwrap();
     let listener = node(&ours, 0);
     let mut foreign = node(&theirs, 1);
     foreign.trust = listener.trust.clone();
+
     let (dialled, accepted) =
         connect(&listener, &foreign, &node_name(NodeId(0), CLUSTER), Protocol::Peer).await;
     let text = accepted.unwrap_err();
@@ -139,8 +151,10 @@ async fn a_certificate_of_another_cluster_is_refused_by_the_listener() {
 
 #[tokio::test]
 async fn a_second_authority_for_the_same_cluster_id_is_rejected() {
-    let (ours, forged) = (Authority::create(CLUSTER).unwrap(), Authority::create(CLUSTER).unwrap());
-    let (listener, foreign) = (node(&ours, 0), node(&forged, 1));
+    let ours = Authority::create(CLUSTER).unwrap();
+    let forged = Authority::create(CLUSTER).unwrap();
+    let listener = node(&ours, 0);
+    let foreign = node(&forged, 1);
     let (dialled, _) = connect(&listener, &foreign, &node_name(NodeId(0), CLUSTER), Protocol::Peer).await;
     assert!(dialled.is_err());
 }
@@ -150,9 +164,11 @@ async fn a_client_cannot_act_as_a_node() {
     let authority = Authority::create(CLUSTER).unwrap();
     let client = credentials(&authority, &authority.issue_client("loader").unwrap());
     assert_eq!(client.holder(), &Holder::Client("loader".to_owned()));
+
     let zero = node(&authority, 0);
     let (dialled, accepted) = connect(&zero, &client, &node_name(NodeId(0), CLUSTER), Protocol::Peer).await;
     dialled.unwrap();
+
     let accepted = accepted.unwrap();
     assert_eq!(peer_holder(&accepted, CLUSTER).unwrap(), Holder::Client("loader".to_owned()));
     assert!(expect_node(&accepted, CLUSTER, NodeId(1)).is_err());
@@ -164,7 +180,8 @@ async fn a_client_cannot_act_as_a_node() {
 #[tokio::test]
 async fn another_protocol_is_refused() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (zero, one) = (node(&authority, 0), node(&authority, 1));
+    let zero = node(&authority, 0);
+    let one = node(&authority, 1);
     let (dialled, _) = connect(&zero, &one, &node_name(NodeId(0), CLUSTER), Protocol::Native).await;
     assert!(dialled.is_err());
 }
@@ -182,18 +199,18 @@ async fn a_reloaded_authority_issues_valid_certificates() {
 
 #[test]
 fn wrong_files_are_named() {
-    let (ours, theirs) = (Authority::create(CLUSTER).unwrap(), Authority::create(OTHER).unwrap());
-    let (zero, one, foreign) = (
-        ours.issue_node(NodeId(0)).unwrap(),
-        ours.issue_node(NodeId(1)).unwrap(),
-        theirs.issue_node(NodeId(0)).unwrap(),
-    );
+    let ours = Authority::create(CLUSTER).unwrap();
+    let theirs = Authority::create(OTHER).unwrap();
+    let zero = ours.issue_node(NodeId(0)).unwrap();
+    let one = ours.issue_node(NodeId(1)).unwrap();
+    let foreign = theirs.issue_node(NodeId(0)).unwrap();
     let ca = ours.cert_pem();
     let parse = |ca: &str, cert: &str, key: &str| {
         let files = (file("ca.pem", ca), file("node.pem", cert), file("node.key", key));
         Credentials::parse(&files.0, &files.1, &files.2).unwrap_err().to_string()
     };
     let starts = |text: String, start: &str| assert!(text.starts_with(start), "{text}");
+
     starts(parse("", &zero.cert, &zero.key), "E1401 ca.pem");
     starts(parse(ca, &zero.key, &zero.key), "E1401 node.pem");
     starts(parse(ca, &zero.cert, &zero.cert), "E1402 node.key");
@@ -201,6 +218,7 @@ fn wrong_files_are_named() {
     starts(parse(ca, ca, &zero.key), "E1403 node.pem");
     starts(parse(ca, &foreign.cert, &foreign.key), "E1404 node.pem");
     starts(parse(ca, &zero.cert, &one.key), "E1405 node.pem");
+
     let key = theirs.key_pem();
     let error = Authority::load(&file("ca.pem", ca), &file("ca.key", &key)).unwrap_err();
     starts(error.to_string(), "E1410 ca.pem");
@@ -220,8 +238,9 @@ fn private_keys_are_not_shown() {
 #[test]
 fn a_reset_key_survives_a_restart_and_differs_between_nodes() {
     use quinn::crypto::HmacKey as _;
-    let (first, again, other) =
-        (ResetKey::derive(b"key of 0"), ResetKey::derive(b"key of 0"), ResetKey::derive(b"key of 1"));
+    let first = ResetKey::derive(b"key of 0");
+    let again = ResetKey::derive(b"key of 0");
+    let other = ResetKey::derive(b"key of 1");
     let mut signature = [0; 32];
     first.sign(b"connection", &mut signature);
     assert!(again.verify(b"connection", &signature).is_ok());
@@ -240,10 +259,12 @@ fn shown(connection: &quinn::Connection) -> Vec<u8> {
 #[tokio::test]
 async fn new_connections_use_a_renewed_certificate_and_old_ones_continue() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (zero, one) = (node(&authority, 0), node(&authority, 1));
+    let zero = node(&authority, 0);
+    let one = node(&authority, 1);
     let (endpoint, address) = listen(&zero);
     let mut dialler = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     dialler.set_default_client_config(client_config(&one, Protocol::Peer).unwrap());
+
     let meet = async || {
         let name = node_name(NodeId(0), CLUSTER);
         let dial = dialler.connect(address, &name).unwrap();
@@ -251,10 +272,12 @@ async fn new_connections_use_a_renewed_certificate_and_old_ones_continue() {
         let (dialled, accepted) = tokio::join!(dial, accept);
         (dialled.unwrap(), accepted)
     };
+
     let (before, accepted_before) = meet().await;
     // The endpoints were created from clones of the credentials. One call renews all clones.
     assert!(zero.clone().renew(&node(&authority, 0), NOW).unwrap());
     assert!(one.clone().renew(&node(&authority, 1), NOW).unwrap());
+
     let (after, accepted_after) = meet().await;
     assert_ne!(shown(&before), shown(&after));
     assert_ne!(shown(&accepted_before), shown(&accepted_after));
@@ -269,12 +292,14 @@ fn a_rejected_renewal_keeps_the_current_certificate() {
     let zero = node(&authority, 0);
     assert_eq!(zero.expires(), None);
     assert!(!zero.renew(&zero.clone(), now).unwrap(), "the certificate is already in use");
+
     let refused = |newer: &Credentials, why: &str| {
         let error = zero.renew(newer, now).unwrap_err().to_string();
         assert!(error.starts_with("E1412 c.pem") && error.contains(why), "{error}");
     };
     refused(&node(&authority, 1), "node 0");
     refused(&node(&Authority::create(CLUSTER).unwrap(), 0), "another authority");
+
     let forged = Authority::create(CLUSTER).unwrap().issue_node(NodeId(0)).unwrap();
     refused(&credentials(&authority, &forged), "E1415");
     let early = zero.renew(&node(&authority, 0), TimestampMs(1000)).unwrap_err().to_string();
@@ -282,6 +307,7 @@ fn a_rejected_renewal_keeps_the_current_certificate() {
         early.contains("E1426") && early.contains("clock of node 0 says 1970-01-01T00:00:01Z"),
         "{early}"
     );
+
     let authority = authority.expiring(TimestampMs(now.get() - 1000));
     refused(&node(&authority, 0), "E1426 the certificate of node 0 expired at 2027-01-15T07:59:59Z");
     let authority = authority.expiring(TimestampMs(now.get() + 1000));
@@ -293,20 +319,24 @@ fn a_rejected_renewal_keeps_the_current_certificate() {
 #[tokio::test]
 async fn connections_grow_their_packets_where_the_network_carries_them() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (server, client) = (node(&authority, 0), node(&authority, 1));
+    let server = node(&authority, 0);
+    let client = node(&authority, 1);
     let (endpoint, address) = listen(&server);
     let mut accepting = server_config(&server, Protocol::Peer).unwrap();
     accepting.transport_config(Arc::new(transport_config()));
     endpoint.set_server_config(Some(accepting));
+
     let socket = udp_socket((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let runtime = Arc::new(quinn::TokioRuntime);
     let dialler = quinn::Endpoint::new(client_endpoint_config(), None, socket, runtime).unwrap();
     let mut dialling = client_config(&client, Protocol::Peer).unwrap();
     dialling.transport_config(Arc::new(transport_config()));
+
     let connecting = dialler.connect_with(dialling, address, &node_name(NodeId(0), CLUSTER)).unwrap();
     let accept = async { endpoint.accept().await.unwrap().await.unwrap() };
     let (dialled, accepted) = tokio::join!(connecting, accept);
-    let (dialled, accepted) = (dialled.unwrap(), accepted);
+    let dialled = dialled.unwrap();
+    let accepted = accepted;
     let are_large = || [&dialled, &accepted].iter().all(|end| end.stats().path.current_mtu > 6_000);
     eventually_async("the packets grow", async || {
         assert!(dialled.close_reason().is_none(), "the packets never grew");

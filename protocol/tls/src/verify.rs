@@ -66,6 +66,7 @@ impl Trust {
         for authority in authorities.ders() {
             roots.add(authority.clone()).map_err(|error| error.to_string())?;
         }
+
         let roots = Arc::new(roots);
         let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
@@ -92,13 +93,16 @@ impl Trust {
         if theirs != ours {
             return Error::Other(OtherError(Arc::new(ForeignCluster { ours, theirs })));
         }
+
         let Error::InvalidCertificate(reason) = &refusal else { return refusal };
         // All authorities of a cluster have the same name, so the library finds one, and then a wrong signature.
         if matches!(reason, CertificateError::BadSignature | CertificateError::UnknownIssuer) {
             let trusted: Vec<_> = self.authorities.ids().iter().map(ToString::to_string).collect();
-            let (checker, trusted) = (self.holder.clone(), trusted.join(", "));
+            let checker = self.holder.clone();
+            let trusted = trusted.join(", ");
             return Error::Other(OtherError(Arc::new(UnknownAuthority { holder, checker, trusted })));
         }
+
         let (validity, now) = if let CertificateError::ExpiredContext { time, not_after } = reason {
             (Validity::Until(*not_after), *time)
         } else if let CertificateError::NotValidYetContext { time, not_before } = reason {

@@ -96,6 +96,7 @@ impl Checked {
             let is_missing =
                 |log: &LogId| !ledger.is_deleted(log.generation) && !there.contains(&log.generation);
             let missing: Vec<LogId> = ledger.logs().filter(is_missing).collect();
+
             if missing.is_empty() || Instant::now() > deadline {
                 self.violations.extend(missing.iter().map(|log| {
                     format!(
@@ -125,6 +126,7 @@ impl Checked {
                 "log {log} starts at {start}, but an earlier generation of its channel ended at {before} or later"
             ));
         }
+
         let mut chains = BTreeMap::new();
         for node in &kept.nodes {
             self.replicas += 1;
@@ -135,9 +137,11 @@ impl Checked {
                 self.violations.push(named(&error.to_string()));
                 continue;
             }
+
             self.violations.extend(checker.finish().iter().map(|finding| named(&finding.to_string())));
             chains.insert(*node, client.admin().chain_at(*node, kept.log, end).await?);
         }
+
         if chains.values().collect::<BTreeSet<_>>().len() > 1 {
             self.violations.push(format!("log {}: chains differ at offset {end}: {chains:?}", kept.log));
         }
@@ -169,6 +173,7 @@ impl Checked {
                 }
                 Err(error) => return Err(error),
             };
+
             let came_nothing = fetched.is_empty();
             for mut record in fetched {
                 // The ledger does not know the marker. A record without one counts as altered.
@@ -178,8 +183,10 @@ impl Checked {
                 self.records += 1;
                 reading.checker.record(&record);
             }
+
             if came_nothing && Instant::now() > deadline {
-                let (position, seconds) = (consumer.position(), CATCH_UP.as_secs());
+                let position = consumer.position();
+                let seconds = CATCH_UP.as_secs();
                 let what = format!("it has {position} of {end} records, {seconds} s after the load ended");
                 self.violations.push(format!("log {}, replica of node {node}: {what}", kept.log));
                 return Ok(());
@@ -205,22 +212,27 @@ impl Checked {
     }
 
     fn compare(&mut self, log: LogId, expected: &Segments, found: &Segments) -> Result<()> {
-        let (first, second) = (expected.node, found.node);
+        let first = expected.node;
+        let second = found.node;
         if !expected.lengths.keys().eq(found.lengths.keys()) {
             let odd = |one: &Segments, other: &Segments| {
                 let names = one.lengths.keys().filter(|name| !other.lengths.contains_key(*name));
                 names.take(NAMES_SHOWN).cloned().collect::<Vec<_>>()
             };
-            let (left, right) = (odd(expected, found), odd(found, expected));
+            let left = odd(expected, found);
+            let right = odd(found, expected);
             let names = format!("only node {first} has {left:?}, only node {second} has {right:?}");
             self.violations.push(format!("log {log}: other segments: {names}"));
             return Ok(());
         }
+
         for name in expected.lengths.keys() {
             self.files += 1;
-            let (left, right) = (expected.folder.join(name), found.folder.join(name));
+            let left = expected.folder.join(name);
+            let right = found.folder.join(name);
             if let Some(position) = first_difference(&left, &right)? {
-                let (left, right) = (left.display(), right.display());
+                let left = left.display();
+                let right = right.display();
                 self.violations.push(format!("log {log}: {left} and {right} differ at byte {position}"));
             }
         }
@@ -256,7 +268,8 @@ async fn consumer_of(
     deadline: Instant,
 ) -> Result<Consumer, ClientError> {
     let options = ConsumerOptions { node: Some(node.get()), uncommitted: true, ..ConsumerOptions::default() };
-    let (start, partition) = (Start::Offset(start), kept.log.partition.get());
+    let start = Start::Offset(start);
+    let partition = kept.log.partition.get();
     loop {
         let consumer = client.consumer(&kept.channel, partition, start, options.clone()).await;
         let is_late = Instant::now() > deadline;
@@ -277,6 +290,7 @@ fn first_difference(left: &Path, right: &Path) -> Result<Option<usize>> {
     if left == right {
         return Ok(None);
     }
+
     let same = left.iter().zip(&right).take_while(|(left, right)| left == right).count();
     Ok(Some(same))
 }
@@ -297,6 +311,7 @@ mod tests {
             fs::create_dir_all(&path).unwrap();
             fs::write(path.join(name), bytes).unwrap();
         }
+
         let nodes = vec![NodeId(0), NodeId(1), NodeId(2)];
         let kept = [LogReplicas { channel: "steady".to_owned(), log: LOG, nodes }];
         let mut checked = Checked::default();
@@ -321,6 +336,7 @@ mod tests {
             assert_eq!(checked.violations.len(), 1);
             assert!(checked.violations[0].contains(expected), "{:?}", checked.violations);
         }
+
         let checked = compare(&[same, (1, "0.seg", b"same")]);
         assert!(checked.violations[0].contains("other segments"), "{:?}", checked.violations);
     }
@@ -333,6 +349,7 @@ mod tests {
         let writer = ledger.add_writer(LOG.generation);
         let written = ledger.send(writer);
         ledger.acknowledged(written, LOG, Offset::ZERO);
+
         let mut checked = Checked::default();
         checked.wait_for_generations(&ledger, Instant::now(), async || Ok(Vec::new())).await.unwrap();
         assert!(checked.violations[0].contains("the whole log is lost, with 1"), "{:?}", checked.violations);
@@ -351,6 +368,7 @@ mod tests {
         let writer = ledger.add_writer(LOG.generation);
         let written = ledger.send(writer);
         ledger.acknowledged(written, LOG, Offset::ZERO);
+
         let channel = ChannelInfo {
             name: "recreated".to_owned(),
             generation: LOG.generation,
@@ -361,6 +379,7 @@ mod tests {
             batch_bytes_max: None,
             partitions: Vec::new(),
         };
+
         let mut answers = vec![vec![channel], Vec::new()];
         let mut checked = Checked::default();
         let deadline = Instant::now() + CATCH_UP;

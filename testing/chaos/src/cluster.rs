@@ -124,12 +124,18 @@ impl Cluster {
         let base_port = Some(free_block_in(setup.ports.clone(), count, fastrand::u32(..))?);
         let shape = Shape { nodes: Some(count), base_port, has_own_hosts: true, ..Shape::default() };
         files::create_folder(dir)?;
+
         let mut layout = Layout::make_with(dir, shape, authority)?;
         // The spare nodes keep their files, but are not in the profile.
         for node in setup.founders..count {
             layout.forget_node(node)?;
         }
-        let (joined_with, preload, relays, nodes, ended) = Default::default();
+
+        let joined_with = Default::default();
+        let preload = Default::default();
+        let relays = Default::default();
+        let nodes = Default::default();
+        let ended = Default::default();
         Ok(Self {
             layout,
             setup,
@@ -173,10 +179,11 @@ impl Cluster {
         if !known.contains(&node) {
             known.push(node);
         }
+
         let peer = |node| Ok(format!("{node}={}", self.peer_addresses(node)?.advertised));
         let peers: Vec<String> = known.into_iter().map(peer).collect::<Result<_>>()?;
-        let (NodeAddresses { advertised, own }, (open, login)) =
-            (self.peer_addresses(node)?, self.kafka(node)?);
+        let NodeAddresses { advertised, own } = self.peer_addresses(node)?;
+        let (open, login) = self.kafka(node)?;
         let mut flags = vec![
             "--config=config.toml".to_owned(),
             format!("--peers={}", peers.join(",")),
@@ -185,6 +192,7 @@ impl Cluster {
             format!("--kafka-listen={open},login={login}"),
             "--kafka-security=login=sasl_plaintext".to_owned(),
         ];
+
         flags.extend(self.setup.flags.iter().cloned());
         if self.relays.contains_key(&node) {
             flags.push(format!("--listen-native={}", on_localhost(self.layout.addresses(node)?.native)));
@@ -192,6 +200,7 @@ impl Cluster {
         if self.setup.writes_once && node.is_multiple_of(2) {
             flags.push("--raft-write-ahead-bytes=1".to_owned());
         }
+
         flags.extend(match mode {
             StartMode::Bootstrap => Some("--bootstrap".to_owned()),
             StartMode::Join => Some("--join".to_owned()),
@@ -281,6 +290,7 @@ impl Cluster {
                 }
             }
         }
+
         let mut outcome = Ok(());
         for node in nodes {
             // A second signal would interrupt the shutdown.
@@ -407,6 +417,7 @@ mod tests {
             let NodeAddresses { advertised, own } = cluster.peer_addresses(node).unwrap();
             assert_ne!(advertised.ip(), own.ip());
             assert_eq!(advertised.port(), own.port(), "an advertised host keeps the port");
+
             let flags = cluster.flags(node, StartMode::Resume).unwrap().join(" ");
             assert!(flags.contains(&format!("--listen-peers={own}")), "{flags}");
             assert!(
@@ -426,10 +437,12 @@ mod tests {
         // Node 0 crashes after its start, node 1 fails during its shutdown, and node 2 works.
         const SERVER: &str = "#!/bin/sh\ncase $PWD in\n*node-0) echo runs; exit 7;;\n*node-1) trap 'exit 3' TERM;;\n\
              *node-2) trap 'exit 0' TERM;;\nesac\necho runs\nwhile :; do sleep 0.01; done\n";
+
         let folder = tempfile::tempdir().unwrap();
         let server = folder.path().join("server");
         fs::write(&server, SERVER).unwrap();
         fs::set_permissions(&server, Permissions::from_mode(0o755)).unwrap();
+
         let mut cluster = cluster(folder.path(), Setup::new(3, &[]));
         let nodes = [0, 1, 2];
         for how in [ProcessSignal::Kill, ProcessSignal::PowerCut, ProcessSignal::Terminate] {
@@ -444,6 +457,7 @@ mod tests {
             .await;
             cluster.end(&nodes, how).await.unwrap();
         }
+
         let ended: Vec<_> = cluster.ended().iter().filter_map(|note| note.split(';').next()).collect();
         let crashed = "node 0 exited unexpectedly (exit status: 7)";
         let stopped = "node 1 did not shut down cleanly (exit status: 3)";

@@ -127,6 +127,7 @@ impl Summary {
         let mut lines: Vec<String> = self.failed.iter().map(|(seed, failure)| failure.text(*seed)).collect();
         lines.extend(self.events.iter().map(|(event, count)| format!("{count:>8}  {event}")));
         lines.push(self.pairs.to_string().trim_end().to_owned());
+
         let failed: Vec<&u64> = self.failed.keys().collect();
         let result =
             if failed.is_empty() { "no violation".to_owned() } else { format!("failed: {failed:?}") };
@@ -141,11 +142,13 @@ impl Summary {
     fn add(&mut self, place: RunFlags, history: History, outcome: Result<()>) -> Result<()> {
         self.seeds += 1;
         self.encrypted += u64::from(history.features.contains(&Feature::Encryption));
-        let (seed, seconds) = (place.seed, history.seconds());
+        let seed = place.seed;
+        let seconds = history.seconds();
         self.pairs.add(history.features.iter().map(|feature| feature.name()));
         for (event, count) in history.events {
             *self.events.entry(event).or_default() += count;
         }
+
         match outcome {
             Ok(()) => {
                 eprintln!("seed {seed} passed in {seconds:.0} s");
@@ -172,9 +175,13 @@ pub(crate) async fn run(options: &Options, place: &RunFlags) -> Result<Summary> 
     let path = options.programs.as_ref().map_or_else(|| place.server.clone(), |dir| dir.join("tidelogd"));
     let server = std::path::absolute(&path).map_err(|source| ChaosError::Start { path, source })?;
     let pairs = Pairs::new(Feature::ALL.iter().map(|(feature, _)| feature.name()));
-    let (began, mut summary) = (Instant::now(), Summary { pairs, ..Summary::default() });
-    let (mut seeds, mut idle): (_, Vec<u16>) = (options.seeds.clone(), (0..options.jobs).collect());
-    let (tasks, mut running) = (LocalSet::new(), JoinSet::new());
+    let began = Instant::now();
+    let mut summary = Summary { pairs, ..Summary::default() };
+    let mut seeds = options.seeds.clone();
+    let mut idle: Vec<u16> = (0..options.jobs).collect();
+    let tasks = LocalSet::new();
+    let mut running = JoinSet::new();
+
     loop {
         while let Some((job, seed)) = idle.pop().and_then(|job| Some((job, seeds.next()?))) {
             let first = options.first_port + job * PORTS_PER_JOB;
@@ -188,6 +195,7 @@ pub(crate) async fn run(options: &Options, place: &RunFlags) -> Result<Summary> 
             };
             running.spawn_local_on(task, &tasks);
         }
+
         let Some(ended) = tasks.run_until(running.join_next()).await else { break };
         // Nothing cancels a task, so only a panic ends one without a result.
         let (job, place, history, outcome) =
@@ -195,6 +203,7 @@ pub(crate) async fn run(options: &Options, place: &RunFlags) -> Result<Summary> 
         idle.push(job);
         summary.add(place, history, outcome)?;
     }
+
     summary.seconds = began.elapsed().as_secs();
     Ok(summary)
 }
@@ -207,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_failed_seed_leaves_its_report_in_its_folder() {
-        let (dir, mut history) = (tempfile::tempdir().unwrap(), History::new());
+        let dir = tempfile::tempdir().unwrap();
+        let mut history = History::new();
         history.note("LOSE ALL NODES");
         let place = RunFlags { seed: 7, dir: dir.path().to_owned(), server: PathBuf::new() };
         Summary::default().add(place, history, Err(ChaosError::broken("a gap".to_owned()))).unwrap();

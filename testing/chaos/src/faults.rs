@@ -177,6 +177,7 @@ impl TestCluster {
             Fault::SlowDisk => self.slow_disk(node, BAD_MS).await,
             Fault::FullDisk => self.fill_disk(node, BAD_MS).await?,
         }
+
         // Only a node with a full disk may exit.
         let excused = (fault == Fault::FullDisk).then_some(node);
         self.wait_until_healthy(fault, excused).await

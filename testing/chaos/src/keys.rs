@@ -94,17 +94,20 @@ impl KeyFile {
     /// # Errors
     /// [`ChaosError::Broken`] if one has [`MARKER`] or a master key.
     pub(crate) fn search(&self) -> Result<Searched> {
-        let (mut searched, mut violations) = (Searched::default(), Vec::new());
+        let mut searched = Searched::default();
+        let mut violations = Vec::new();
         for entry in WalkDir::new(self.path.with_file_name("")).into_iter().flatten() {
             let path = entry.path();
             if !entry.file_type().is_file() || path == self.path {
                 continue;
             }
+
             let bytes = match fs::read(path) {
                 // A running node has removed it.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 read => read.map_err(failed(path, "read it"))?,
             };
+
             // Reserves and preallocated files are large.
             let blocks =
                 bytes.chunks(ZEROS.len()).rposition(|block| block != ZEROS).map_or(0, |last| last + 1);
@@ -115,6 +118,7 @@ impl KeyFile {
             if has(MARKER) {
                 violations.push(format!("{} has a plain record from after `keys enable`", path.display()));
             }
+
             if self.keys.iter().any(|(_, line)| has(line)) {
                 violations.push(format!("{} has a master key", path.display()));
             }

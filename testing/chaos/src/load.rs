@@ -86,6 +86,7 @@ impl Load {
         for (name, partitions) in STEADY {
             create(&client, name, partitions).await?;
         }
+
         let (stop, stopping) = watch::channel(false);
         let shared = Arc::new(Shared {
             client,
@@ -96,14 +97,18 @@ impl Load {
             is_encrypted: AtomicBool::new(false),
             stopping,
         });
+
         let mut tasks = JoinSet::new();
         for (name, partitions) in STEADY {
             for partitions in [None, Some(partitions)] {
-                let (shared, rng) = (Arc::clone(&shared), rng.fork());
+                let shared = Arc::clone(&shared);
+                let rng = rng.fork();
                 tasks.spawn(async move { shared.write_on(name, partitions, rng).await });
             }
         }
-        let (recreating, rng) = (Arc::clone(&shared), rng.fork());
+
+        let recreating = Arc::clone(&shared);
+        let rng = rng.fork();
         tasks.spawn(async move { recreating.recreate(rng).await });
         Ok(Self { shared, stop, tasks })
     }
@@ -185,6 +190,7 @@ impl Shared {
                 self.pause(PAUSE).await;
                 continue;
             }
+
             let Ok(producer) = self.client.producer(RECREATED, options()).await else { continue };
             *self.recreated.lock().unwrap_or_else(PoisonError::into_inner) += 1;
             let generation = producer.generation();
@@ -214,6 +220,7 @@ impl Shared {
                     Err(error) => matches!(error, ClientError::UnknownChannel { .. }),
                 },
             };
+
             if over {
                 return;
             }
@@ -245,11 +252,13 @@ impl Shared {
                         self.ledger().refused(written);
                         break 'bursts;
                     };
+
                     if under_way.send((written, delivery)).await.is_err() {
                         break 'bursts;
                     }
                 }
             }
+
             drop(under_way);
             // The ledger gets the outcome of each record.
             drop(producer.close().await);

@@ -129,20 +129,24 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
         Some(Task::CatchUp { .. } | Task::AfterKill { .. }) | None => (format!("seed-{seed}"), false),
     };
     let dir = std::path::absolute(&arguments.dir)?.join(format!("{name}-{}", std::process::id()));
+
     if !is_quiet {
         eprintln!("seed {seed}, below {}", dir.display());
     }
+
     let place = RunFlags { seed, server, dir };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let progress =
         if arguments.json || is_quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
     progress.enable_steady_tick(Duration::from_millis(200));
+
     let outcome: Result<_, Box<dyn std::error::Error>> = runtime.block_on(async {
         tokio::select! {
             outcome = Box::pin(execute(arguments, &place, &progress)) => outcome.map_err(Into::into),
             ended = interrupted() => Err(ended.map_or_else(Into::into, |()| INTERRUPTED.into())),
         }
     });
+
     progress.finish_and_clear();
     let (text, is_good) = outcome?;
     if is_good && place.dir.exists() {

@@ -49,6 +49,7 @@ impl TestCluster {
         // recognisable as old.
         self.cluster.start_all(&[node], StartMode::Resume).await?;
         self.progress().await?;
+
         let before = self.settled(&format!("before node {node} gets an old copy"), |_| true).await?;
         self.cluster.end(&[node], ProcessSignal::Kill).await?;
         self.cluster.restore_copy(node)?;
@@ -62,11 +63,13 @@ impl TestCluster {
         let mut spare: Vec<u64> = self.cluster.setup.nodes().collect();
         spare.retain(|node| !self.nodes.contains(node));
         self.rng.shuffle(&mut spare);
+
         let count = if self.rng.bool() { 1 } else { spare.len() };
         for node in spare.iter().take(count) {
             self.join(*node).await?;
             self.nodes.push(*node);
         }
+
         for _ in spare.iter().take(count) {
             let nodes = self.nodes.clone();
             let Some(node) = self.rng.choice(&nodes) else { return Ok(()) };
@@ -145,7 +148,8 @@ fn unsettled(info: &ClusterInfo) -> String {
                 .iter()
                 .map(|replica| format!("{:?} {} on node {}", replica.want, replica.replica, replica.node));
             let wanted = wanted.collect::<Vec<_>>().join(", ");
-            let (voters, learners) = (numbers(&group.voters), numbers(&group.learners));
+            let voters = numbers(&group.voters);
+            let learners = numbers(&group.learners);
             format!("group {} wants {wanted}, has voters {voters} and learners {learners}", group.group)
         })
         .collect();
@@ -176,7 +180,9 @@ mod tests {
                 version: String::new(),
                 zone: None,
             };
-            let (boot_epoch, incarnation) = (BootEpoch(1), Incarnation(incarnation));
+
+            let boot_epoch = BootEpoch(1);
+            let incarnation = Incarnation(incarnation);
             let member =
                 MemberNode { info, peer: String::new(), incarnation, boot_epoch, state, apply_version: 1 };
             ClusterInfo {
@@ -187,6 +193,7 @@ mod tests {
                 zones: Vec::new(),
             }
         };
+
         let before = cluster(7, NodeState::Active);
         assert!(!is_renewed(1, &before, &cluster(7, NodeState::Active)));
         assert!(!is_renewed(1, &before, &cluster(8, NodeState::Joining)));
@@ -202,6 +209,7 @@ mod tests {
             voters,
             learners: Vec::new(),
         };
+
         let groups = vec![group(1, vec![ReplicaId(4)]), group(2, vec![ReplicaId(1), ReplicaId(2)])];
         let said = unsettled(&ClusterInfo {
             cluster: ClusterId(1),

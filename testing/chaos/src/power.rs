@@ -37,17 +37,21 @@ impl TestCluster {
         for disk in self.disks.values() {
             disk.stop_after(self.rng.u64(..WITHIN_CHANGES));
         }
+
         let deadline = Instant::now() + STOP_WAITS;
         while self.disks.values().any(|disk| !disk.is_stopped()) && Instant::now() < deadline {
             tokio::time::sleep(LOOK_EVERY).await;
         }
+
         for disk in self.disks.values().filter(|disk| !disk.is_stopped()) {
             disk.stop_after(0);
         }
+
         self.cluster.end(&self.nodes, ProcessSignal::PowerCut).await?;
         for disk in self.disks.values_mut() {
             self.disks_that_lost += u64::from(disk.cut(self.rng.u64(..))?);
         }
+
         for node in self.nodes.clone() {
             self.cluster.start(node, StartMode::Resume)?;
         }

@@ -85,12 +85,15 @@ impl Report {
         let mut text =
             format!("\n{:<16} {:>5} {:>18} {:>12}\n", "fault", "times", "longest pause, ms", "longest, ms");
         for (fault, done) in &self.faults {
-            let (name, Done { times, longest_pause_ms, longest_ms }) = (named(*fault), done);
+            let name = named(*fault);
+            let Done { times, longest_pause_ms, longest_ms } = done;
             text.push_str(&format!("{name:<16} {times:>5} {longest_pause_ms:>18} {longest_ms:>12}\n"));
         }
+
         let Records { acknowledged, refused, unknown } = self.records;
         let Checked { logs, replicas, records, files, violations } = &self.checked;
-        let (recreated, (sent_on, lost)) = (self.recreated, self.datagrams);
+        let recreated = self.recreated;
+        let (sent_on, lost) = self.datagrams;
         text.push_str(&format!(
             "\nacknowledged   {acknowledged} records ({refused} rejected, {unknown} with unknown outcome)\n\
              recreated      a channel {recreated} times\n\
@@ -100,6 +103,7 @@ impl Report {
              compared       {files} segment files\n",
             self.disks_that_lost
         ));
+
         if let Self { key_changes: changes @ 1.., searched, .. } = self {
             text.push_str(&format!(
                 "encrypted      {changes} commands about keys, {searched} files without the marker\n"
@@ -109,12 +113,15 @@ impl Report {
             let kinds: Vec<String> = self.not_done.iter().map(|fault| named(*fault)).collect();
             text.push_str(&format!("not done       {}\n", kinds.join(", ")));
         }
+
         for violation in violations {
             text.push_str(&format!("BROKEN: {violation}\n"));
         }
+
         if let Some(kept) = &self.kept {
             text.push_str(&format!("kept           {}\n", kept.display()));
         }
+
         let verdict = if self.is_good() { "passed" } else { "FAILED" };
         text.push_str(&format!("seed {}, {} s: {verdict}\n", self.seed, self.seconds));
         text
@@ -155,10 +162,12 @@ mod tests {
         assert!(!good.is_good());
         good.done(Fault::Pause, Duration::ZERO, Duration::ZERO);
         assert!(good.is_good(), "no power cut was requested");
+
         good.done(Fault::PowerCut, Duration::ZERO, Duration::ZERO);
         assert!(!good.is_good(), "power cuts without lost data test nothing");
         good.disks_that_lost = 1;
         assert!(good.is_good());
+
         let mut empty = good.clone();
         empty.records.acknowledged = 0;
         assert!(!empty.is_good());

@@ -58,6 +58,7 @@ async fn fill(client: &Client, channel: &str, bytes: u64, seed: u64) -> Result<O
     let mut rng = Rng::with_seed(seed);
     let mut left = bytes.div_ceil(u64::try_from(RECORD_BYTES).unwrap_or(1));
     let mut end = Offset::ZERO;
+
     while left > 0 {
         let round = left.min(ROUND);
         let mut under_way = Vec::new();
@@ -66,12 +67,14 @@ async fn fill(client: &Client, channel: &str, bytes: u64, seed: u64) -> Result<O
             rng.fill(&mut noise);
             under_way.push(producer.send(NewRecord::value(noise)).await?);
         }
+
         for delivery in under_way {
             let delivered = delivery.await?;
             end = end.max(Offset(delivered.offset.get().saturating_add(1)));
         }
         left = left.saturating_sub(round);
     }
+
     producer.close().await?;
     Ok(end)
 }

@@ -152,6 +152,7 @@ pub(crate) async fn run(
     if phases.contains(&Phase::Disks) {
         probe(place)?;
     }
+
     let kinds: Vec<Fault> = phases.iter().flat_map(|phase| phase.kinds(plan)).collect();
     let report = Report { all_demanded: plan.time() >= ALL_DEMANDED, ..Report::new(place.seed, &kinds) };
     let mut run = Run { plan, place, progress, is_silent, report };
@@ -166,6 +167,7 @@ pub(crate) async fn run(
             break;
         }
     }
+
     run.report.seconds = began.elapsed().as_secs();
     Ok(run.report)
 }
@@ -186,6 +188,7 @@ impl Run<'_> {
         let outcome = self.play(&mut test_cluster, phase, rng).await;
         // Check the acknowledged records even if the phase failed.
         let kept = self.finish(&mut test_cluster, phase).await;
+
         if !self.report.checked.violations.is_empty() || outcome.is_err() || kept.is_err() {
             for (node, disk) in &test_cluster.disks {
                 // Report the earlier error in any case.
@@ -206,27 +209,32 @@ impl Run<'_> {
             writes_once: true,
             ..Setup::new(NODES, &SETTINGS)
         };
+
         let keys = KeyFile::of_seed(self.place.seed, dir)?;
         setup.flags.extend(keys.iter().map(KeyFile::flag));
         let cluster = Cluster::create(dir, &self.place.server, &new_authority(rng)?, setup)?;
         let nodes: Vec<u64> = (0..NODES).collect();
         let mut disks = BTreeMap::new();
+
         if phase == Phase::Disks {
             for node in &nodes {
                 disks.insert(*node, Disk::mount(&cluster.layout.data_dir(*node), rng.u64(..))?);
             }
         }
+
         let addresses = cluster.setup.nodes().map(|node| Ok((node, cluster.peer_addresses(node)?)));
         let proxy =
             Proxy::start(addresses.collect::<Result<_>>()?, rng.fork()).await.map_err(ChaosError::Proxy)?;
         // After a failure, the nodes must end before their disks.
         let mut cluster = cluster;
         cluster.start_all(&nodes, StartMode::Bootstrap).await?;
+
         let client = cluster.client()?;
         let load = Load::start(cluster.client()?, self.plan.burst, rng.fork()).await?;
         if self.plan.skip_syncs {
             disks.values().for_each(Disk::skip_syncs);
         }
+
         Ok(TestCluster {
             cluster,
             nodes,
@@ -249,6 +257,7 @@ impl Run<'_> {
             let Some(fault) = faults.draw() else { break };
             let acknowledged = test_cluster.load.ledger().counts().0;
             self.progress.set_message(format!("{}: {fault:?}, {acknowledged} acknowledged", phase.folder()));
+
             let began = Instant::now();
             test_cluster.load.forget_pauses();
             if test_cluster.keys.is_some() && (!test_cluster.load.is_encrypted() || rng.bool()) {
@@ -257,10 +266,13 @@ impl Run<'_> {
             } else {
                 test_cluster.inject(fault).await?;
             }
-            let (took, pause) = (began.elapsed(), test_cluster.load.longest_pause());
+
+            let took = began.elapsed();
+            let pause = test_cluster.load.longest_pause();
             self.report.done(fault, took, pause);
             if !self.is_silent {
-                let (took, pause) = (took.as_millis(), pause.as_millis());
+                let took = took.as_millis();
+                let pause = pause.as_millis();
                 self.progress.suspend(|| {
                     eprintln!("{fault:?}: recovered after {took} ms, longest pause of a log {pause} ms");
                 });
@@ -276,6 +288,7 @@ impl Run<'_> {
         let outcome = self.check(test_cluster).await;
         let report = &mut self.report;
         report.checked.violations.extend(test_cluster.cluster.ended().iter().cloned());
+
         let ledger = test_cluster.load.ledger();
         let (acknowledged, refused, unknown) = ledger.counts();
         report.records.acknowledged += acknowledged;
@@ -283,6 +296,7 @@ impl Run<'_> {
         report.records.unknown += unknown;
         report.disks_that_lost += test_cluster.disks_that_lost;
         report.recreated += test_cluster.load.recreated().saturating_sub(1);
+
         let (sent_on, lost) = test_cluster.proxy.counts();
         report.datagrams = (report.datagrams.0 + sent_on, report.datagrams.1 + lost);
         outcome
@@ -318,6 +332,7 @@ mod tests {
             without: without.to_vec(),
             only: Vec::new(),
         };
+
         assert_eq!(Phase::of(&plan(&[Fault::Wipe])), [Phase::Processes, Phase::Disks]);
         let alone = plan(&Fault::ON_DISKS);
         assert_eq!(Phase::of(&alone), [Phase::Processes]);

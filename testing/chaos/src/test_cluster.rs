@@ -60,6 +60,7 @@ impl TestCluster {
         };
         let arguments: Vec<&str> = command.split(' ').collect();
         let mut first = Some(self.cluster.spawn(&arguments)?);
+
         tokio::time::sleep(Duration::from_millis(self.rng.u64(..300))).await;
         self.inject(fault).await?;
         wait::until(&format!("`tidelog {command}` succeeds"), RECOVERY_TIMEOUT, LOOK_EVERY, async || {

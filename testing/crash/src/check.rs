@@ -63,6 +63,7 @@ pub(crate) fn check_all<S: Scenario>(scenario: &S, disk: &SimDisk, guarantee: &S
         let steadied = steady(scenario, &disk);
         let cut_at_once = cut(&disk);
         drop(held);
+
         let (mut held, again) = at("opening again", scenario.open(&disk.storage(), &shown))?;
         holds(steady(scenario, &disk) == steadied, || "opening again changed bytes".to_owned())?;
         let more = at("going on", scenario.continue_work(&mut held, &again, &|_| ()))?;
@@ -100,6 +101,7 @@ pub(crate) fn record_recovery<S: Scenario>(
         let recorder = Recorder::new(&disk, guarantee.clone(), skipped_syncs);
         let (mut held, shown) = at("opening", scenario.open(&recorder.storage(), guarantee))?;
         recorder.guarantee(shown.clone());
+
         let tell = |guarantee| recorder.guarantee(guarantee);
         let more = at("going on", scenario.continue_work(&mut held, &shown, &tell))?;
         recorder.guarantee(more);

@@ -164,6 +164,7 @@ fn enumerate(arguments: &Arguments) -> std::io::Result<bool> {
     let mut outcomes = Vec::new();
     let asked =
         |name: &str| arguments.workload.is_empty() || arguments.workload.iter().any(|one| one == name);
+
     for name in workloads::NAMES.into_iter().filter(|name| asked(name)) {
         let bar = bar(name);
         let done = |points, of| {
@@ -172,12 +173,14 @@ fn enumerate(arguments: &Arguments) -> std::io::Result<bool> {
         };
         let outcome = workloads::run_named(name, &plan, arguments.skips_sync(), &done);
         bar.finish_and_clear();
+
         match outcome {
             Some(Ok(outcome)) => outcomes.push(outcome),
             Some(Err(broken)) => return Err(std::io::Error::other(format!("workload {name}: {broken}"))),
             None => return Err(std::io::Error::other(format!("workload {name} is missing"))),
         }
     }
+
     let defect = arguments.defect.and_then(|defect| defect.to_possible_value());
     let defect = defect.map(|defect| defect.get_name().to_owned());
     let report = Report::new(&outcomes, began.elapsed().as_secs_f64(), defect);
@@ -214,10 +217,12 @@ fn replay(state: &State, arguments: &Arguments) -> std::io::Result<bool> {
     for operation in &replayed.operations {
         writeln!(out, "{operation}")?;
     }
+
     writeln!(out, "files after the crash:")?;
     for file in &replayed.files {
         writeln!(out, "       {file}")?;
     }
+
     match &replayed.broken {
         None => writeln!(out, "no violation")?,
         Some(broken) => writeln!(out, "BROKEN: {broken}")?,

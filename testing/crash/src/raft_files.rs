@@ -75,6 +75,7 @@ fn scratch(storage: &dyn Storage, dir: &Path) -> io::Result<TempDir> {
     };
     let names = scratch.path().join(NAMES);
     std::fs::create_dir(&names)?;
+
     let entries = match storage.list(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         listed => listed?,
@@ -257,6 +258,7 @@ impl Write for Cursor {
             // raft-engine recognises a full disk by this word.
             return Err(io::Error::new(ErrorKind::StorageFull, "nospace"));
         }
+
         self.file.write_at(Position(self.at), &[buf])?;
         self.at = end;
         Ok(buf.len())

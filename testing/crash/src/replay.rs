@@ -93,6 +93,7 @@ impl State {
                 (last_operations(&|number| recovery.describe(number), *point), twice, broken)
             }
         };
+
         let storage = crashed.storage();
         let files = crashed.files().into_iter().map(|path| {
             let len =

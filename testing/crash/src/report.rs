@@ -92,6 +92,7 @@ impl fmt::Display for Report {
             write!(out, " {:>10} {:>10}", line.second_states_tried, line.second_distinct_states)?;
             writeln!(out, " {:>10} {:>10}", line.distinct_recoveries, line.violations)?;
         }
+
         writeln!(
             out,
             "workloads {}, operations {}, states tried {}, distinct states {}, after a second crash {} and {}, \
@@ -106,6 +107,7 @@ impl fmt::Display for Report {
             self.all.violations,
             self.seconds
         )?;
+
         let defect = self.defect.as_ref().map(|defect| format!(" --defect {defect}")).unwrap_or_default();
         for found in &self.broken {
             writeln!(out, "\nBROKEN: {}", found.broken)?;

@@ -123,6 +123,7 @@ pub(crate) fn run<S: Scenario>(
             });
         }
     });
+
     let mut tally = Tally::default();
     for (_, one) in tallies.into_inner().unwrap_or_else(PoisonError::into_inner) {
         tally.add(one);
@@ -150,11 +151,13 @@ impl<S: Scenario> Unit<'_, S> {
             self.violated(&mut tally, Choice::Lose, None, broken);
             return tally;
         };
+
         let choices = choices(&disk, self.plan.first, self.seed());
         tally.exhausted = u64::from(choices.exhaustive);
         // A crash of only the process loses nothing at first. Unsynced data may still be lost in a
         // later power failure.
         let failed_syncs = self.trace.syncs_after(self.point).then_some(Choice::FailedSyncs);
+
         for choice in std::iter::once(Choice::Process).chain(failed_syncs).chain(choices.all) {
             let crashed = choice.crash(&disk);
             let image = crashed.fingerprint();
@@ -163,6 +166,7 @@ impl<S: Scenario> Unit<'_, S> {
             if !keeps_cache && !tally.images.insert(image) {
                 continue;
             }
+
             tally.tried = tally.tried.saturating_add(1);
             match check::check_all(self.scenario, &crashed, guarantee) {
                 Ok(recovered) => {
@@ -174,6 +178,7 @@ impl<S: Scenario> Unit<'_, S> {
                     return tally;
                 }
             }
+
             let again = self.plan.again_one_in;
             if again > 0
                 && (process_only || image.is_multiple_of(again))
@@ -201,6 +206,7 @@ impl<S: Scenario> Unit<'_, S> {
                     return false;
                 }
             };
+
         let points = recovery.points();
         let step = points.len().div_ceil(self.plan.again_points.max(1)).max(1);
         // Start with the last point, so that the end, with the most guarantees, is always included.
@@ -218,6 +224,7 @@ impl<S: Scenario> Unit<'_, S> {
                 if !here.insert(image) {
                     continue;
                 }
+
                 tally.images_again.insert(image);
                 tally.tried_again = tally.tried_again.saturating_add(1);
                 match check::check_open(self.scenario, &twice, guaranteed) {
@@ -248,11 +255,13 @@ impl<S: Scenario> Unit<'_, S> {
                 Some(chosen) if *chosen > 0 => *chosen = 0,
                 Some(_) | None => continue,
             }
+
             let crashed = Choice::Explicit(fewer.clone()).crash(disk);
             if check::check_all(self.scenario, &crashed, guarantee).is_err() {
                 path = fewer;
             }
         }
+
         while path.last() == Some(&0) {
             path.pop();
         }

@@ -114,6 +114,7 @@ pub(crate) fn choices(disk: &SimDisk, effort: Effort, seed: u64) -> Choices {
     {
         return Choices { all, exhaustive: true };
     }
+
     let mut all = vec![Choice::Lose, Choice::Explicit(Vec::new())];
     // If there are too many changes, choose evenly spread ones.
     let step = first.len().saturating_mul(2).div_ceil(effort.systematic.max(1)).max(1);
@@ -126,6 +127,7 @@ pub(crate) fn choices(disk: &SimDisk, effort: Effort, seed: u64) -> Choices {
         all.push(Choice::Explicit(path(&lost)));
         all.push(Choice::Explicit(path(&kept)));
     }
+
     all.extend((0..effort.seeds).map(|number| Choice::Seed(seed.wrapping_add(number))));
     Choices { all, exhaustive: false }
 }

@@ -32,7 +32,8 @@ fn run(workload: &str, plan: &Plan) -> Outcome {
 /// one. But more records had been acknowledged by then.
 #[test]
 fn the_sums_do_not_depend_on_the_threads() {
-    let (one, three) = (run("first", &plan(1)), run("first", &plan(3)));
+    let one = run("first", &plan(1));
+    let three = run("first", &plan(3));
     assert_eq!(one.tally.violations, []);
     assert_eq!(one.tally.tried, three.tally.tried);
     assert_eq!(one.tally.images, three.tally.images);

@@ -94,6 +94,7 @@ impl Cluster {
         create.args(["up", "--dir", cluster.text(), "--nodes", &nodes.to_string()]).args(arguments);
         // A server that exits at once leaves the files of a stopped cluster.
         create.args(["--base-port", &cluster.sandbox.base_port().to_string(), "--tidelogd", "/bin/false"]);
+
         let created = output(&mut create);
         assert!(cluster.dir().join("cluster.toml").exists(), "{created:?}");
         cluster.configure(&cluster.tuning.toml());
@@ -174,6 +175,7 @@ impl Cluster {
             format!("#!/bin/sh\n{prelude}\n{exports}exec '{}' \"$@\"\n", program("tidelogd").display());
         let source = self.dir().join("script");
         std::fs::write(&source, text).unwrap();
+
         // Another process writes the program. If this one did, a command that another test starts at
         // the same time could keep the file open for a moment, and nothing could run it.
         let path = format!("{}/tidelogd-{name}", self.text());

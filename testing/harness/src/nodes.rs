@@ -52,6 +52,7 @@ impl Node {
         command.args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""]).arg(program("tidelogd"));
         command.arg("--data-dir").arg(data).args(flags).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(File::options().create(true).append(true).open(&log).unwrap());
+
         let node = Self::spawn(command, Tuning::Alone, data, log).await;
         node.ready().await;
         node
@@ -62,11 +63,13 @@ impl Node {
         tuning.apply(&mut command);
         // So the budgets do not depend on this machine.
         command.env("TIDELOG_LIMITS_MEMORY", "2GiB");
+
         let mut process = Process::spawn(&mut command).unwrap();
         let addresses = eventually_async("the node writes its addresses", async || {
             if let Some(status) = process.status().unwrap() {
                 panic!("the node has ended with {status}: {}", std::fs::read_to_string(&log).unwrap());
             }
+
             let addresses: Value =
                 serde_json::from_slice(&std::fs::read(data.join("addresses.json")).ok()?).ok()?;
             (addresses.get("pid")?.as_u64()? == u64::from(process.id())).then_some(addresses)

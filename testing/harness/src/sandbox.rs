@@ -68,6 +68,7 @@ impl Drop for Sandbox {
                 }
                 killed.push(process);
             }
+
             let is_empty = killed.is_empty();
             killed.retain(|process| !has_ended(process));
             is_empty
@@ -90,6 +91,7 @@ mod tests {
             let pid = String::from_utf8(printed).unwrap().trim().parse().unwrap();
             procfs::process::Process::new(pid).unwrap()
         };
+
         let own = Sandbox::default();
         let other = Sandbox::default();
         assert_ne!(own.base_port(), other.base_port());

@@ -59,11 +59,13 @@ impl fmt::Display for Pairs {
             never.len(),
             self.all().count()
         )?;
+
         let (present, absent): (Vec<Name>, Vec<Name>) =
             self.names.iter().partition(|name| self.met.contains(&(**name, **name)));
         if !absent.is_empty() {
             writeln!(out, "  never occurred: {}", absent.join(", "))?;
         }
+
         for name in &present {
             let own = never.iter().filter(|(first, second)| first == name && present.contains(second));
             let others: Vec<Name> = own.map(|(_, second)| *second).collect();

@@ -116,7 +116,8 @@ impl Server {
         &self,
         work: impl FnOnce(Arc<Broker>) -> F,
     ) -> oneshot::Receiver<T> {
-        let ((done, result), work) = (oneshot::channel(), Box::pin(work(Arc::clone(&self.broker))));
+        let (done, result) = oneshot::channel();
+        let work = Box::pin(work(Arc::clone(&self.broker)));
         self.process.spawn_after(TRAVEL_MICROS, Box::pin(async move { drop(done.send(work.await)) }));
         result
     }
@@ -155,14 +156,19 @@ impl Cluster {
         journal: &Arc<Journal>,
         time: &Time,
     ) -> Self {
-        let (mut settings, id) = (settings(shape, &mut chance), ClusterId(chance.draw().into()));
+        let mut settings = settings(shape, &mut chance);
+        let id = ClusterId(chance.draw().into());
         if shape.encrypts != Encrypts::Never {
             settings.encryption.masters = if name == "old" { 0..2 } else { 2..4 };
             settings.encryption.from_start = shape.encrypts == Encrypts::Always;
         }
+
         let network = &mut settings.network;
-        (network.loss_permille, network.late_one_in) = (network.loss_permille.min(10), 2_000);
-        (network.answer_loss_permille, network.delay_micros) = (10, network.delay_micros.min(3_000));
+        network.loss_permille = network.loss_permille.min(10);
+        network.late_one_in = 2_000;
+        network.answer_loss_permille = 10;
+        network.delay_micros = network.delay_micros.min(3_000);
+
         let voters: Vec<NodeId> = (0..shape.nodes).map(NodeId).collect();
         let mut nodes = BTreeMap::new();
         for voter in &voters {
@@ -171,14 +177,19 @@ impl Cluster {
                 SimDisk::new(chance.draw()),
                 Start::Bootstrap { voters: voters.clone() },
             );
-            (node.cluster, node.is_observed, node.tick_micros) = (id, false, TICK_MICROS);
+            node.cluster = id;
+            node.is_observed = false;
+            node.tick_micros = TICK_MICROS;
+
             // The incarnation follows from this number, and the producer ids of a cluster from its first incarnation.
             node.sessions = chance.draw() >> 1;
             node.limits.fetch_wait = Duration::from_secs(5);
             node.kafka_address = Some(source::address(name, *voter));
             nodes.insert(voter.get(), node);
         }
-        let (store, process) = (Arc::new(Store::new(chance.fork(1))), processes.begin(Arc::default()));
+
+        let store = Arc::new(Store::new(chance.fork(1)));
+        let process = processes.begin(Arc::default());
         store.calm_down();
         Self {
             name,
@@ -234,6 +245,7 @@ impl Cluster {
         };
         running.handle = Some(handle.clone());
         locked(&self.front_ends).insert(node.id.get(), source::front_end(&running.broker));
+
         let sources = Arc::new(source::Other(self.other.get().cloned().unwrap_or_default()));
         drop(tidelog_mirror::start(Arc::clone(&running.broker), handle.clone(), sources));
         self.tool.add(node);
@@ -266,7 +278,8 @@ impl Cluster {
     pub fn server(&self, node: u64) -> Option<Server> {
         let nodes = locked(&self.nodes);
         let running = nodes.get(&node)?.running.as_ref()?;
-        let (process, broker) = (running.process.clone(), Arc::clone(&running.broker));
+        let process = running.process.clone();
+        let broker = Arc::clone(&running.broker);
         let kafka = locked(&self.front_ends).get(&node)?.clone();
         Some(Server { process, broker, handle: running.handle.clone()?, kafka })
     }
@@ -308,6 +321,7 @@ impl Cluster {
             replicas: None,
             segment_bytes: Some(4096),
         }];
+
         let options = ChannelOptions { start: ChannelStart::At(Offset::ZERO), settings: owned(settings) };
         let request = Request::CreateChannels { channels, options };
         let create = async || {
@@ -319,7 +333,8 @@ impl Cluster {
 
     /// Changes settings of a channel.
     pub async fn configure(&self, topic: &str, settings: &[(&str, &str)]) {
-        let (channel, set) = (topic.to_owned(), owned(settings));
+        let channel = topic.to_owned();
+        let set = owned(settings);
         self.done(Request::ConfigureChannel { channel, partitions: None, set, reset: Vec::new() }).await;
     }
 }

@@ -41,11 +41,13 @@ impl Connections {
             self.0.entry(leader.process.number).or_insert_with(|| leader.broker.records().pipeline()),
         );
         let result = leader.run(move |_| async move {
-            let (channel, partition) = (ChannelRef::Name(place.0), place.1.cast_signed());
+            let channel = ChannelRef::Name(place.0);
+            let partition = place.1.cast_signed();
             let batch = PartitionBatch::new(channel, partition, records);
             let transaction = id.map(|id| InTransaction { id, protocol: Protocol::New });
             pipeline.produce(transaction, vec![batch], Duration::MAX).await.await.pop()?.result
         });
+
         result
             .await
             .ok()
@@ -80,6 +82,7 @@ impl Cluster {
             committed_metadata: Some(metadata),
             ..Default::default()
         }];
+
         let topics = vec![OffsetCommitRequestTopic { name: place.0.to_owned(), partitions }];
         let request = OffsetCommitRequest { group_id: group.to_owned(), topics, ..Default::default() };
         let response = self
@@ -95,6 +98,7 @@ impl Cluster {
             .coordinator(group)?
             .run(|broker| async move { broker.consumer_groups().fetch_offsets(request).await });
         let mut commits = BTreeMap::new();
+
         for topic in found.await.ok().filter(|found| found.error_code == ErrorCode::NONE)?.topics {
             for one in topic.partitions {
                 assert_eq!(one.committed_leader_epoch, -1, "a copied commit has no leader epoch");
@@ -126,6 +130,7 @@ impl Cluster {
             acls: true,
             rate: None,
         };
+
         let create = async || match self
             .mirror(MirrorRequest::Create { name: MIRROR.to_owned(), spec: spec.clone(), adopt })
             .await
@@ -133,6 +138,7 @@ impl Cluster {
             Ok(MirrorAnswer::Created(creation)) if creation.created => Ok(*creation),
             other => Err(other),
         };
+
         let creation = self.time.until("a mirror is created", create).await;
         self.journal.say(&format_args!(
             "{self:?} has a mirror, adopted {:?}, not {:?}",

@@ -47,6 +47,7 @@ impl Contents {
                 bounds(source)
             ));
         }
+
         for offset in self.records.keys().chain(source.records.keys()) {
             let [own, theirs] =
                 [self, source].map(|of| Some((of.records.get(offset)?, of.committed.contains(offset))));
@@ -54,11 +55,14 @@ impl Contents {
                 return Some(format!("offset {offset} has {own:?}, at the source {theirs:?}"));
             }
         }
+
         if is_compacted {
-            let (own, theirs) = (self.last_values(), source.last_values());
+            let own = self.last_values();
+            let theirs = source.last_values();
             return (own != theirs)
                 .then(|| format!("the keys have the offsets {own:?}, at the source {theirs:?}"));
         }
+
         let (own, theirs) =
             self.data().zip(source.data()).find(|(own, theirs)| own.bytes() != theirs.bytes())?;
         Some(format!("a batch is {:?}, at the source {:?}", own.header(), theirs.header()))
@@ -105,6 +109,7 @@ impl Cluster {
         if self.shape.product == Product::Tidelog {
             return Ok(contents);
         }
+
         let mut behaviour = self.behaviour();
         let shown = behaviour.log(log);
         shown.follow(contents.start, contents.batches);
@@ -122,7 +127,9 @@ async fn read(broker: &Broker, log: LogId) -> Result<Contents, BrokerError> {
     if again.log_start != last.log_start || !is_kept {
         return Err(BrokerError::NotReady { what: "a log that has just lost records".to_owned() });
     }
-    let (start, stable) = (last.log_start.get(), last.last_stable_offset.get());
+
+    let start = last.log_start.get();
+    let stable = last.last_stable_offset.get();
     Ok(Contents {
         log,
         start,
@@ -146,7 +153,8 @@ pub(crate) async fn fetch_from(
     isolation: Isolation,
 ) -> Result<(Fetched, Vec<AnyBatch>), BrokerError> {
     let start = broker.records().offset_at(log, OffsetSpec::Earliest, true).await?;
-    let (mut offset, mut all) = (start.max(Offset(from)), Vec::new());
+    let mut offset = start.max(Offset(from));
+    let mut all = Vec::new();
     loop {
         let request = FetchRequest {
             log,
@@ -157,6 +165,7 @@ pub(crate) async fn fetch_from(
             any_replica: true,
             isolation,
         };
+
         let fetched = Box::pin(broker.records().fetch(&request, &mut Unlimited)).await?;
         all.extend(batches_of(&fetched.batches));
         if fetched.next_offset <= offset || fetched.next_offset >= fetched.high_watermark {
@@ -167,7 +176,8 @@ pub(crate) async fn fetch_from(
 }
 
 pub(crate) fn batches_of(parts: &[Bytes]) -> Vec<AnyBatch> {
-    let (mut bytes, mut batches) = (Bytes::from(parts.concat()), Vec::new());
+    let mut bytes = Bytes::from(parts.concat());
+    let mut batches = Vec::new();
     while let Ok(Some(batch)) = AnyBatch::take_first(&mut bytes, BatchLimits::CAP) {
         batches.push(batch);
     }

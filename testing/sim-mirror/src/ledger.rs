@@ -100,7 +100,8 @@ impl Ledger {
 
     /// Checks a record that a reader of committed records has got.
     pub(crate) fn check_read(&self, place: Place, record: &Record) {
-        let (sent, offset) = (self.sent.get(&record.timestamp.get()), record.offset.get());
+        let sent = self.sent.get(&record.timestamp.get());
+        let offset = record.offset.get();
         let fits =
             |sent: &Sent| sent.place == place && sent.acknowledged.is_none_or(|at| at.offset == offset);
         assert!(

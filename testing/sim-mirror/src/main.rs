@@ -57,16 +57,20 @@ fn main() -> ExitCode {
 fn simulate(arguments: &Arguments) -> ExitCode {
     let seeds = arguments.seed.map_or_else(|| arguments.seeds.clone(), |seed| seed..=seed);
     let mut counts: BTreeMap<Seen, (u64, u64)> = Seen::ALL.iter().map(|seen| (*seen, (0, 0))).collect();
-    let (mut played, mut broken) = (0, Vec::new());
+    let mut played = 0;
+    let mut broken = Vec::new();
     play_all(seeds, arguments.defect, arguments.threads, |SeedReport { seed, events, violation }| {
         played += 1;
         if arguments.trace {
             println!("{}", events.lines.join("\n"));
         }
+
         for (seen, count) in events.counts {
             let (times, seeds) = counts.entry(seen).or_default();
-            (*times, *seeds) = (*times + count, *seeds + 1);
+            *times = *times + count;
+            *seeds = *seeds + 1;
         }
+
         if let Some(violation) = violation {
             println!("seed {seed}: BROKEN: {violation}");
             broken.push(seed);
@@ -75,12 +79,14 @@ fn simulate(arguments: &Arguments) -> ExitCode {
     for (seen, (times, seeds)) in counts.iter().filter(|_| !arguments.trace) {
         println!("{:24} {times:7} times in {seeds:5} seeds", format!("{seen:?}"));
     }
+
     println!("{played} seeds simulated, violations: {}", broken.len());
     if let Some(seed) = broken.iter().min() {
         let defect = arguments.defect.map(|defect| format!(" --defect {defect:?}")).unwrap_or_default();
         println!("repeat it: cargo xtask mirror-simulation --seed {seed} --trace{defect}");
         return ExitCode::from(1);
     }
+
     counts.retain(|_, (times, _)| *times == 0);
     if played >= FULL_RUN_SEEDS && !counts.is_empty() {
         println!("these events never occurred: {:?}", counts.keys());
@@ -95,10 +101,12 @@ fn find_defects(threads: usize) -> ExitCode {
     for defect in
         Defect::ALL.iter().copied().filter(|defect| defects::catcher(*defect) == Catcher::TwoClusters)
     {
-        let (name, mut found) = (defects::name(defect), BTreeMap::new());
+        let name = defects::name(defect);
+        let mut found = BTreeMap::new();
         play_all(1..=FULL_RUN_SEEDS, Some(defect), threads, |report| {
             found.extend(report.violation.map(|violation| (report.seed, violation)));
         });
+
         match found.pop_first() {
             Some((seed, violation)) if play(seed, None).violation.is_none() => {
                 println!(

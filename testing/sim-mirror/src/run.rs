@@ -44,7 +44,8 @@ pub fn play_all(
     threads: usize,
     take: impl FnMut(SeedReport) + Send,
 ) {
-    let (left, take) = (Mutex::new(Some(seeds)), Mutex::new(take));
+    let left = Mutex::new(Some(seeds));
+    let take = Mutex::new(take);
     let next = || locked(&left).as_mut()?.next();
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {

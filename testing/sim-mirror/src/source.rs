@@ -117,12 +117,14 @@ impl Sources for Other {
             let refused = || unreachable(source, address.unwrap_or("any broker"));
             let cluster = self.0.upgrade().ok_or_else(refused)?;
             cluster.time.pass(5).await;
+
             let server = match address {
                 Some(address) => {
                     address.rsplit(':').next().and_then(|port| cluster.server(port.parse::<u64>().ok()? - 1))
                 }
                 None => cluster.any_server(),
             };
+
             let server = server.filter(|server| !cluster.behaviour().is_cut && !server.broker.is_cut_off());
             let connection = Connection::open(source, cluster, server.ok_or_else(refused)?).await;
             let link: Box<dyn Link> = Box::new(connection.ok_or_else(refused)?);
@@ -176,7 +178,9 @@ impl Connection {
     }
 
     async fn exchange(&self, version: i16, request: Request) -> Option<Response> {
-        let (api, cluster, listener) = (request.api(), &self.listener.cluster, Arc::clone(&self.listener));
+        let api = request.api();
+        let cluster = &self.listener.cluster;
+        let listener = Arc::clone(&self.listener);
         let frame = without_size(kafka::encode_request(version, 0, Some(kafka::MIRROR_CLIENT_ID), &request));
         let request = kafka::decode_request(frame).ok().filter(|_| self.is_open())?;
         let response = self
@@ -184,16 +188,19 @@ impl Connection {
             .run(|_| async move { Box::pin(listener.answer(version, request)).await })
             .await
             .ok()??;
+
         cluster.behaviour().fetches += u64::from(api == ApiKey::Fetch);
         let delay = cluster.behaviour().chance.duration(6);
         cluster.time.pass(delay).await;
         while api == ApiKey::Fetch && cluster.behaviour().holds_fetches {
             cluster.time.pass(100).await;
         }
+
         if cluster.behaviour().fails(60) {
             cluster.journal.note(Seen::LostAnswer, &api);
             return None;
         }
+
         let frame = without_size(kafka::encode_response(api, version, 0, &response));
         Some(kafka::decode_response(api, version, frame).ok().filter(|_| self.is_open())?.1)
     }

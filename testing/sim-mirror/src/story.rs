@@ -80,6 +80,7 @@ impl Settings {
             has_archive: chance.one_in(8),
             encrypts,
         };
+
         Self {
             old: shape(product, 4, of_old),
             new: shape(Product::Tidelog, 2, of_new),
@@ -203,12 +204,14 @@ impl<'a> Story<'a> {
             let trimmed = self.trim().await;
             self.first_starts.borrow_mut().extend(trimmed);
         }
+
         self.standby().follow(PATTERN).await;
         start(&[&self.watchers, &self.faults, &self.changes]);
         self.home().behaviour().is_unreliable = true;
         self.time.pass(self.settings.storm_ms).await;
         self.stop(&[&self.changes]).await;
         self.check_secrecy();
+
         if !self.settings.fails_over || self.one_in(2) {
             self.calm_down().await;
             self.converge().await;
@@ -216,11 +219,13 @@ impl<'a> Story<'a> {
                 self.verify_forgery().await;
             }
         }
+
         let promotions = match self.settings.fails_over {
             true => Box::pin(self.fail_over()).await,
             false => Box::pin(self.promote()).await,
         };
         self.check_watch(&promotions).await;
+
         match (self.settings.returns, self.settings.old.product) {
             (false, _) => {}
             (true, Product::Tidelog) => Box::pin(self.return_to_tidelog(&promotions)).await,
@@ -230,7 +235,8 @@ impl<'a> Story<'a> {
     }
 
     async fn create_topics(&self) {
-        let (old, Settings { has_retention, has_short_deadline, .. }) = (self.home(), self.settings);
+        let old = self.home();
+        let Settings { has_retention, has_short_deadline, .. } = self.settings;
         let partitions = if self.one_in(2) { 1 } else { 2 };
         old.create(
             PLAIN,
@@ -238,6 +244,7 @@ impl<'a> Story<'a> {
             &[("retention.records", if has_retention { "15" } else { "-1" }), ("segment.ms", "4000")],
         )
         .await;
+
         let deadline_ms = if has_short_deadline { SHORT_DEADLINE_MS } else { 86_400_000 };
         let deadline = deadline_ms.to_string();
         let mut settings = vec![("segment.ms", "2000"), ("min.cleanable.dirty.ratio", "0.1")];
@@ -246,16 +253,20 @@ impl<'a> Story<'a> {
         } else {
             old.behaviour().compacted.insert(KEYS, deadline_ms);
         }
+
         old.create(KEYS, 1, &settings).await;
         self.topics.borrow_mut().extend([(PLAIN, partitions), (KEYS, 1)]);
         if self.one_in(3) {
             self.create_extra().await;
         }
+
         for rule in rules_of_reader() {
             old.done(Request::Access(AccessRequest::Allow(rule))).await;
         }
+
         if self.settings.has_queue {
-            let (group, channel) = (JOBS.to_owned(), PLAIN.to_owned());
+            let group = JOBS.to_owned();
+            let channel = PLAIN.to_owned();
             old.done(Request::Queues(QueueRequest::Subscribe {
                 group,
                 channel,
@@ -300,8 +311,10 @@ impl<'a> Story<'a> {
         self.stop(&[&self.faults, &self.producers, &self.transactors, &self.consumers]).await;
         for cluster in [self.home(), self.standby()] {
             let mut behaviour = cluster.behaviour();
-            (behaviour.is_unreliable, behaviour.damages_once) = (false, false);
-            (behaviour.is_cut, behaviour.holds_fetches) = (false, false);
+            behaviour.is_unreliable = false;
+            behaviour.damages_once = false;
+            behaviour.is_cut = false;
+            behaviour.holds_fetches = false;
         }
         self.journal.say(&"calm");
     }

@@ -72,7 +72,8 @@ impl Time {
         property: &str,
         mut attempt: impl AsyncFnMut() -> Result<T, E>,
     ) -> T {
-        let (deadline, mut pause) = (self.now_ms() + WAIT_MS, 50);
+        let deadline = self.now_ms() + WAIT_MS;
+        let mut pause = 50;
         loop {
             match Box::pin(attempt()).await {
                 Ok(result) => return result,
@@ -99,11 +100,13 @@ impl World {
     pub fn new(seed: u64, old: Shape, new: Shape) -> Self {
         let mut chance = Chance::new(seed).fork(610);
         let processes = Processes::new(chance.fork(1), 500);
-        let (journal, time) =
-            (Arc::new(Journal::new(Arc::clone(&processes))), Time(processes.begin(Arc::default())));
+        let journal = Arc::new(Journal::new(Arc::clone(&processes)));
+        let time = Time(processes.begin(Arc::default()));
         let mut cluster =
             |name, shape| Arc::new(Cluster::new(name, shape, chance.fork(2), &processes, &journal, &time));
-        let (old, new) = (cluster("old", old), cluster("new", new));
+        let old = cluster("old", old);
+        let new = cluster("new", new);
+
         old.other.get_or_init(|| Arc::downgrade(&new));
         new.other.get_or_init(|| Arc::downgrade(&old));
         Self { old, new, journal, time, processes }
@@ -125,7 +128,9 @@ impl World {
             Box::pin(scenario(self)).await;
         });
         let woken = Arc::new(Woken(AtomicBool::new(true)));
-        let (waker, mut tend_at) = (Waker::from(Arc::clone(&woken)), 0);
+        let waker = Waker::from(Arc::clone(&woken));
+        let mut tend_at = 0;
+
         while !woken.0.swap(false, Ordering::Relaxed)
             || scenario.as_mut().poll(&mut Context::from_waker(&waker)).is_pending()
         {
@@ -136,6 +141,7 @@ impl World {
                 self.new.links.tend(now);
                 tend_at = now.0 + TEND_MICROS;
             }
+
             for (process, report) in run_nodes(&self.processes, now.after(STEP_MICROS)) {
                 let has_failed =
                     matches!(report, Report::NotStarted(_) | Report::Fatal(_) | Report::Rejoins(_));

@@ -104,8 +104,9 @@ impl Backups {
     }
 
     fn begin(&mut self, now: Micros, masters: u8) {
-        let (name, reads_back, seed) =
-            (format!("backup-{}", now.0), !self.chance.one_in(4), self.chance.draw());
+        let name = format!("backup-{}", now.0);
+        let reads_back = !self.chance.one_in(4);
+        let seed = self.chance.draw();
         let options = Options {
             name: name.clone(),
             channels: Vec::new(),
@@ -114,7 +115,9 @@ impl Backups {
             timeout: TIMEOUT,
             seed,
         };
-        let (client, executor): (_, &dyn Executor) = (self.tool.client(), &self.tool.process);
+
+        let client = self.tool.client();
+        let executor: &dyn Executor = &self.tool.process;
         let result = executor.start(async move { backup::take(&client, options, &()).await });
         self.running = Some(Running { name, began: now, masters, result });
     }
@@ -130,7 +133,9 @@ impl World {
             };
             self.trace.words(now, "backup", &format!("{name}: {result:?}"));
             self.coverage.note(if result.is_ok() { Seen::BackupTaken } else { Seen::BackupFailed });
-            let (name, period) = (name.clone(), Period { began: *began, ended: now });
+
+            let name = name.clone();
+            let period = Period { began: *began, ended: now };
             backups.complete.extend(result.map(|Taken { cluster, .. }| Complete {
                 name,
                 cluster,
@@ -139,6 +144,7 @@ impl World {
             }));
             backups.running = None;
         }
+
         if self.calm || backups.complete.len() >= self.settings.backups.count {
             return;
         }
@@ -146,6 +152,7 @@ impl World {
             backups.begin(now, self.settings.encryption.masters.end);
             return self.schedule.after(LOOK_MICROS, Event::Backup);
         }
+
         backups.has_paused = true;
         self.schedule.after(backups.chance.below(self.settings.backups.pause_micros), Event::Backup);
     }
@@ -164,6 +171,7 @@ impl World {
             let ends: Vec<_> = restored.logs.iter().map(|(id, log)| (id, &log.offsets)).collect();
             self.trace.words(self.schedule.now(), "restored", &format!("{name}: {ends:?}"));
             self.oracles.check_restored(period, &restored, &mut self.coverage).map_err(named)?;
+
             let is_older = (1..=self.settings.encryption.masters.start).contains(&masters);
             self.coverage.add(Seen::RestoredAfterRetire, u64::from(is_older));
         }

@@ -372,6 +372,7 @@ mod tests {
         for what in Seen::ALL.iter().filter(|what| **what != Seen::Purged) {
             coverage.note(*what);
         }
+
         assert_eq!(coverage.never(), [Seen::Purged.name()]);
         let mut sum = Coverage::default();
         sum.add(Seen::Purged, 2);

@@ -57,6 +57,7 @@ impl World {
             // Nothing else happens from now on, so only a scrub may find this damage.
             self.damage_segment(&self.node_ids());
         }
+
         self.calm = true;
         self.scaling.dead = None;
         self.calm_since = self.schedule.now();
@@ -66,10 +67,12 @@ impl World {
         self.store.calm_down();
         self.align_clocks();
         self.processes.calm_down(self.settings.disk_micros.min(DISK_MICROS));
+
         for node in self.node_ids() {
             if let Some(state) = self.nodes.get(&node) {
                 state.disk.clear_faults();
             }
+
             self.free_disk(node);
             let is_old =
                 self.nodes.get(&node).is_some_and(|state| state.apply_version_max < TEST_APPLY_VERSION);
@@ -78,6 +81,7 @@ impl World {
             }
             self.restart(node);
         }
+
         self.schedule.after(LOOK_MICROS, Event::CheckConvergence);
         Ok(())
     }
@@ -89,6 +93,7 @@ impl World {
             self.schedule.after(LOOK_MICROS, Event::CheckConvergence);
             return Ok(());
         }
+
         self.switch_off_removed();
         self.rejoin_retired();
         let waiting = self.unsettled_node().or_else(|| missing(&self.intent(), &self.looks()));
@@ -106,6 +111,7 @@ impl World {
         let damaged = self.damaged_log()?;
         let waiting =
             waiting.or(damaged).or_else(|| self.unwritten_checkpoint()).or_else(|| self.missing_key_file());
+
         // The cluster may still have to move voters into other zones.
         let crowded = if waiting.is_none() { self.check_spread().err() } else { None };
         let waiting = waiting.or_else(|| crowded.as_ref().map(ToString::to_string));
@@ -122,15 +128,18 @@ impl World {
                 self.has_lingered = true;
                 return Ok(());
             }
+
             self.check_left_over()?;
             self.check_audit_log()?;
             for node in self.node_ids() {
                 self.cover_recovery(node);
             }
+
             self.trace.note(self.schedule.now(), "converged", &[]);
             self.converged = true;
             return Ok(());
         };
+
         self.trace.words(self.schedule.now(), "waits", &waiting);
         // The nodes must find the damage. The repair of a log waits until all of it was read.
         let is_damaged = self.nodes.values().any(|state| !state.damaged.is_empty());
@@ -138,11 +147,13 @@ impl World {
         let more = if is_damaged { REPAIR_MICROS } else { 0 };
         let more = if is_compacted { EXPORT_MICROS.max(more) } else { more };
         let limit = self.calm_since.after(self.settings.calm_micros).after(more);
+
         if self.schedule.now() > limit {
             let steps = self.next_steps();
             let property = crowded.or(record).map_or("eventual full redundancy", |found| found.property);
             return Err(Violation::of(property, format!("{waiting}; {}", steps.join("; "))));
         }
+
         // Repairs and compaction take long, and each comparison reads all files.
         let calm = self.schedule.now().0.saturating_sub(self.calm_since.0);
         let pause = if is_damaged { 10 * LOOK_MICROS } else { LOOK_MICROS };
@@ -151,6 +162,7 @@ impl World {
         } else {
             pause
         };
+
         // Each drill adds an event to the meta group. If the nodes take turns, every second has one.
         let pause = if self.schedule.now().after(LAST_MICROS) > limit { LOOK_MICROS / 10 } else { pause };
         self.schedule.after(pause, Event::CheckConvergence);
@@ -236,16 +248,21 @@ impl World {
     fn next_steps(&self) -> Vec<String> {
         let mut steps = Vec::new();
         for (node, handle) in self.nodes.iter().filter_map(|(id, state)| Some((*id, state.handle()?))) {
-            let (catalogue, statuses) = (handle.catalogue(), handle.group_status());
+            let catalogue = handle.catalogue();
+            let statuses = handle.group_status();
             let guests = self.links.guests_of(node);
             steps.extend(guests.iter().map(|why| format!("node {node} has a guest: {why}")));
             steps.extend(handle.unknown_because().map(|why| format!("node {node}: {why}")));
+
             for status in statuses.iter().filter(|status| status.leader.is_none()) {
-                let (group, replica, members) = (status.group, status.replica, &status.members);
+                let group = status.group;
+                let replica = status.replica;
+                let members = &status.members;
                 steps.push(format!(
                     "node {node}, group {group}: replica {replica} knows no leader, {members:?}"
                 ));
             }
+
             for status in statuses.iter().filter(|status| status.serves) {
                 let step = next_step(&catalogue, status, |_| false);
                 if step != Step::Settled {
@@ -256,6 +273,7 @@ impl World {
                 }
             }
         }
+
         steps.extend(self.channels_without_leader());
         steps
     }
@@ -319,7 +337,8 @@ impl World {
         let catalogue = self.newest_catalogue()?;
         catalogue.channels().find_map(|channel| {
             // An even number is rounded up.
-            let (name, wanted) = (&channel.name, *self.replica_counts.get(&channel.generation)? | 1);
+            let name = &channel.name;
+            let wanted = *self.replica_counts.get(&channel.generation)? | 1;
             let is_wrong = |found: &&GroupPlacement| {
                 found.replication != Replication::Fixed(wanted)
                     || found.replicas.len() != narrow(wanted.into()).min(self.nodes.len())
@@ -357,6 +376,7 @@ impl World {
             for (group, checkpoint) in checkpoints.into_iter().filter(|(group, _)| here.contains(group)) {
                 comparison.machine(node, group, &comparable(checkpoint))?;
             }
+
             self.record_open_transactions(node)?;
             self.record_stored_queues(node)?;
             self.compare_files(node, &mut comparison)?;
@@ -367,13 +387,15 @@ impl World {
 
     fn compare_files(&mut self, node: NodeId, comparison: &mut Comparison) -> Result<(), Violation> {
         let Some(handle) = self.handle(node) else { return Ok(()) };
-        let (catalogue, groups) = (handle.catalogue(), handle.groups());
+        let catalogue = handle.catalogue();
+        let groups = handle.groups();
         let here: BTreeSet<LogId> = catalogue
             .channels()
             .flat_map(|channel| channel.logs())
             .filter(|(_, group)| groups.contains(group))
             .map(|(log, _)| log)
             .collect();
+
         // The files of a deleted channel may differ between the nodes.
         let files: Vec<_> =
             self.segment_files(node).into_iter().filter(|(log, ..)| here.contains(log)).collect();
@@ -382,6 +404,7 @@ impl World {
             if state.stays_damaged(log, base) {
                 continue;
             }
+
             let storage = state.disk.storage();
             let bytes = read_whole(storage.as_ref(), &path, FILE_BYTES_MAX).map_err(|error| {
                 Violation::of("stored data is valid", format!("node {node}, {}: {error}", path.display()))
@@ -396,13 +419,15 @@ impl World {
 
     fn compare_logs(&mut self, node: NodeId, comparison: &mut Comparison) -> Result<(), Violation> {
         let Some(handle) = self.handle(node).cloned() else { return Ok(()) };
-        let (catalogue, groups) = (handle.catalogue(), handle.groups());
+        let catalogue = handle.catalogue();
+        let groups = handle.groups();
         for channel in catalogue.channels() {
             self.record_channel(channel);
             for (log, group) in channel.logs() {
                 if !groups.contains(&group) {
                     continue;
                 }
+
                 let reader = handle.reader(log).ok_or_else(|| {
                     Violation::of(
                         "eventual full redundancy",
@@ -412,15 +437,19 @@ impl World {
                         ),
                     )
                 })?;
+
                 let start = handle.log_start(log).unwrap_or(reader.start());
                 let (end, chain) = reader.end_and_chain();
                 comparison.log(node, log, start, end)?;
                 self.record_log_start(node, log, start)?;
+
                 let cursors = handle.readers().cursors(log).unwrap_or_default();
                 self.oracles.cursors.found(node, log, start, &cursors, true)?;
                 self.oracles.chain_agreement.is(log, end, chain, || format!("node {node} at the end"))?;
+
                 let local = self.read_archived(&handle, log, start)?;
-                let (mut at, mut all) = (local, Vec::new());
+                let mut at = local;
+                let mut all = Vec::new();
                 while at < end {
                     let read = reader.read(at, READ_BYTES).map_err(|error| {
                         Violation::of(
@@ -428,6 +457,7 @@ impl World {
                             format!("node {node}, log {log}: {error}"),
                         )
                     })?;
+
                     let batches = self.oracles.encryption.decrypt_all(log, &read.batches)?;
                     let next = self.oracles.read(node, log, at, &batches)?;
                     if next <= at {
@@ -436,6 +466,7 @@ impl World {
                     at = next;
                     all.extend(batches);
                 }
+
                 let oracles = &self.oracles;
                 if oracles.compaction.may_lack(log) > start {
                     oracles.compaction.left(node, log, local, &all)?;
@@ -452,10 +483,12 @@ impl World {
 impl World {
     /// Reads the records that only the archive has. Returns the offset of the first one on the nodes.
     fn read_archived(&mut self, handle: &NodeHandle, log: LogId, start: Offset) -> Result<Offset, Violation> {
-        let (node, reader) = (handle.identity().node, handle.reader(log));
+        let node = handle.identity().node;
+        let reader = handle.reader(log);
         let local = reader.as_ref().map_or(start, LogReader::start);
         let archive = handle.archive_reader().zip(reader).and_then(|(all, reader)| all.before(&reader).ok());
         let mut at = start;
+
         while at < local {
             let read = archive.as_ref().map(|archive| at_once(archive.read(log, at, READ_BYTES)));
             let Some(Some(Ok(read))) = read else {
@@ -467,6 +500,7 @@ impl World {
             if next <= at {
                 offset_density::nothing(node, log, at, local)?;
             }
+
             self.coverage.note(Seen::ArchiveRead);
             at = next;
         }

@@ -50,7 +50,8 @@ pub(crate) fn contains(mut bytes: &[u8], [first, rest @ ..]: Marker) -> bool {
 /// The files that contain [`MARKER`], or that cannot be searched. Nobody can read a bad block, so it does not count.
 #[must_use]
 pub fn marked_files(disk: &SimDisk) -> Vec<PathBuf> {
-    let (disk, mut files) = (copy_of(disk, false), disk.files());
+    let mut files = disk.files();
+    let disk = copy_of(disk, false);
     let read = |path: &PathBuf| {
         let file = Salvage::new(disk.open(path, OpenMode::Read)?);
         file.read(Position::ZERO, narrow(file.len()?))

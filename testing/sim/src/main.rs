@@ -87,6 +87,7 @@ fn main() -> ExitCode {
         None if arguments.defects => find_defects(&arguments, &mut out),
         None => many(&arguments, &mut out),
     };
+
     match done {
         Ok(End::Held) => ExitCode::SUCCESS,
         Ok(End::Broken) | Err(_) => ExitCode::from(1),
@@ -98,15 +99,18 @@ fn one(seed: u64, arguments: &Arguments, out: &mut impl Write) -> io::Result<End
     if arguments.log {
         tracing_subscriber::fmt().without_time().with_ansi(false).with_writer(io::stderr).init();
     }
+
     writeln!(out, "{:?}", Settings::of(seed))?;
     let report = play(seed, arguments.defect, arguments.trace);
     for line in &report.lines {
         writeln!(out, "{line}")?;
     }
+
     let counts = &report.counts;
     for (name, count) in counts.coverage.by_name().into_iter().filter(|(_, count)| *count > 0) {
         writeln!(out, "{name:32} {count}")?;
     }
+
     let hash = report.trace_hash;
     writeln!(out, "seed {seed}: trace {hash:016x}, {} events, {} crashes", counts.events, counts.crashes)?;
     match &report.violation {
@@ -126,6 +130,7 @@ fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
             && (!arguments.filters || Settings::of(seed).queues.has_filters())
             && (!arguments.encrypted || Settings::of(seed).encryption.is_used())
     };
+
     let summary = play_chosen(&arguments.seeds, &chosen, arguments.defect, arguments.threads);
     let seconds = now().duration_since(began).as_secs_f64();
     if arguments.json {
@@ -133,11 +138,13 @@ fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
     } else {
         print(&summary, seconds, out)?;
     }
+
     for seed in summary.violations.keys().take(COMMANDS_MAX).filter(|_| !arguments.json) {
         let defect =
             arguments.defect.map(|defect| format!(" --defect {}", defects::name(defect))).unwrap_or_default();
         writeln!(out, "repeat it: cargo run -p tidelog-sim --release -- --seed {seed} --trace{defect}")?;
     }
+
     let never = summary.coverage.never();
     if !summary.violations.is_empty() {
         return Ok(End::Broken);
@@ -155,6 +162,7 @@ fn print(summary: &Summary, seconds: f64, out: &mut impl Write) -> io::Result<()
     for (name, count) in summary.coverage.by_name() {
         writeln!(out, "{name:32} {count}")?;
     }
+
     write!(out, "{}", summary.pairs)?;
     let Summary { first, last, played, encrypted, events, crashes, .. } = summary;
     let rate = summary.rate(seconds);
@@ -186,6 +194,7 @@ fn find_defects(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> 
         }
         detections.push(detection);
     }
+
     if arguments.json {
         writeln!(out, "{}", serde_json::to_string(&detections)?)?;
     }

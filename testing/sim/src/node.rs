@@ -320,6 +320,7 @@ impl SimNode {
         self.looked_at.clear();
         self.unfinished = self.installs_begun();
         self.sessions = self.sessions.saturating_add(1);
+
         let process = processes.begin(Arc::clone(&self.ahead_ms));
         let metrics = Arc::<NodeMetrics>::default();
         let has_archive = settings.archived_beyond.is_some() && !self.lacks_archive;
@@ -333,17 +334,20 @@ impl SimNode {
             },
             ..self.config(settings, links, &process, &metrics)
         };
+
         let effects = Effects {
             executor: Arc::clone(&config.executor),
             clock: Arc::clone(&config.clock),
             random: Arc::new(Seeded::new(Chance::new(settings.seed).fork(process.number))),
             processors: 1,
         };
+
         let admins = BTreeSet::from([Principal::User(METERED.to_owned())]);
         let unfinished_records = settings.queues.unfinished_max.unwrap_or(self.limits.unfinished_records);
         let limits = Limits { unfinished_records, ..self.limits };
         let broker = Arc::new(Broker::new(self.id, limits, admins, Arc::clone(&metrics), effects));
-        let (starting, attaching) = (process.clone(), Arc::clone(&broker));
+        let starting = process.clone();
+        let attaching = Arc::clone(&broker);
         let audits = settings.audits;
         process.spawn(Box::pin(async move {
             match Node::start(config).await {
@@ -356,6 +360,7 @@ impl SimNode {
                     if audits {
                         attaching.start_audit_log(true);
                     }
+
                     starting.report(Report::Started(handle));
                     // An error means that the node has stopped.
                     let demanded = demanded.wait_for(Option::is_some).await.map(|reformat| reformat.clone());
@@ -392,9 +397,10 @@ impl SimNode {
     /// # Errors
     /// It has started, has failed for another reason than its keys, or has changed its disk.
     pub fn refused_start(&self, settings: &Settings, keys: MasterKeys) -> Result<StartError, String> {
-        let (mut chance, disk) = (Chance::new(settings.seed), copy_of(&self.disk, false));
-        let (processes, links) =
-            (Processes::new(chance.fork(1), 100), Links::new(chance.fork(2), settings.network));
+        let mut chance = Chance::new(settings.seed);
+        let disk = copy_of(&self.disk, false);
+        let processes = Processes::new(chance.fork(1), 100);
+        let links = Links::new(chance.fork(2), settings.network);
         let keeps_all = matches!(self.start, Start::Rejoin { given_up: GivenUp::Nothing });
         let start = if keeps_all { self.start.clone() } else { Start::Resume };
         let mut copy = Self {
@@ -403,8 +409,10 @@ impl SimNode {
             ..Self::new(self.id, disk.clone(), start)
         };
         let before = disk.changes();
+
         copy.start(settings, &processes, &links, &Arc::new(Store::new(chance)));
-        let (report, changes) = (processes.run(Micros(10_000_000)).pop(), disk.changes() - before);
+        let report = processes.run(Micros(10_000_000)).pop();
+        let changes = disk.changes() - before;
         links.leave(self.id);
         drop(copy.running.map(|running| processes.kill(running.process.number)));
         match report {
@@ -420,7 +428,8 @@ impl SimNode {
         process: &Process<Report>,
         metrics: &Arc<NodeMetrics>,
     ) -> NodeConfig {
-        let (node, session) = (self.id, self.sessions);
+        let node = self.id;
+        let session = self.sessions;
         let link = Link { links: Arc::clone(links), process: process.clone(), node, session };
         let dying = process.clone();
         let address = format!("127.0.0.1:{}", node.get().saturating_mul(10));

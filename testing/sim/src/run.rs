@@ -41,6 +41,7 @@ pub fn play(seed: u64, defect: Option<Defect>, lines: bool) -> SeedReport {
         Ok(run) => run.err(),
         Err(panic) => Some(Violation::of("no panic", panic_message(panic.as_ref()))),
     };
+
     defects::play(None);
     let counts = world.counts();
     let trace = world.into_trace();
@@ -54,7 +55,8 @@ pub fn play(seed: u64, defect: Option<Defect>, lines: bool) -> SeedReport {
 pub fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
     let wrong = || format!("`{text}` is not a range of seeds: write A..B, both included, such as 1..500");
     let (first, last) = text.split_once("..").ok_or_else(wrong)?;
-    let (first, last) = (first.parse().map_err(|_| wrong())?, last.parse().map_err(|_| wrong())?);
+    let first = first.parse().map_err(|_| wrong())?;
+    let last = last.parse().map_err(|_| wrong())?;
     if first <= last { Ok(first..=last) } else { Err(wrong()) }
 }
 
@@ -99,6 +101,7 @@ impl Summary {
         self.events = self.events.saturating_add(counts.events);
         self.coverage.merge(&counts.coverage);
         self.pairs.add(pairs::happened(&counts.coverage));
+
         // The result does not depend on the order in which the threads finish the seeds.
         self.trace_hash ^= report.trace_hash.rotate_left(u32::try_from(report.seed % 64).unwrap_or(0));
         if let Some(violation) = &report.violation {
@@ -163,7 +166,8 @@ pub fn play_chosen(
 ) -> Summary {
     let next = AtomicU64::new(*seeds.start());
     let stop = AtomicBool::new(false);
-    let (first, last) = (*seeds.start(), *seeds.end());
+    let first = *seeds.start();
+    let last = *seeds.end();
     let summary = Mutex::new(Summary { first, last, pairs: pairs::none_met(), ..Summary::default() });
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
@@ -176,6 +180,7 @@ pub fn play_chosen(
                     if !chosen(seed) {
                         continue;
                     }
+
                     let report = play(seed, defect, false);
                     if report.violation.is_some() && defect.is_some() {
                         stop.store(true, Ordering::Relaxed);

@@ -80,6 +80,7 @@ mod tests {
         schedule.after(2, "second of two");
         assert_eq!(schedule.pop(), Some("first of two"));
         assert_eq!(schedule.now(), Micros(2));
+
         schedule.after(1, "soon");
         assert_eq!(schedule.pop(), Some("second of two"));
         assert_eq!(schedule.pop(), Some("soon"));

@@ -488,7 +488,8 @@ impl Settings {
     /// A quarter of the runs has a few transactions beside its other clients.
     fn with_transactions(mut self, mut chance: Chance) -> Self {
         if self.transactions.clients == 0 && chance.one_in(4) {
-            let (clients, pause_micros) = (chance.between(2, 4), chance.between(50_000, 300_000));
+            let clients = chance.between(2, 4);
+            let pause_micros = chance.between(50_000, 300_000);
             self.transactions = TransactionSettings {
                 clients,
                 pause_micros,
@@ -590,6 +591,7 @@ mod tests {
                 ("write buffers", settings.write_buffers > 0),
                 ("write once", settings.write_ahead_bytes.is_some()),
             ];
+
             let features = features.into_iter().filter_map(|(name, is_drawn)| is_drawn.then_some(name));
             let limits = settings.limits().into_iter().map(|(setting, _)| setting.name());
             pairs.add(features.chain(limits).chain(settings.faults.iter().map(|(kind, _)| kind.name())));

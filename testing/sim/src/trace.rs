@@ -28,6 +28,7 @@ impl Trace {
         for (_, value) in fields {
             self.hash = xxh3_64_with_seed(&value.to_le_bytes(), self.hash);
         }
+
         if let Some(lines) = &mut self.lines {
             let mut line = format!("{:4}.{:06} {what}", at.0 / 1_000_000, at.0 % 1_000_000);
             for (name, value) in fields {

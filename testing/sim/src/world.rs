@@ -220,6 +220,7 @@ impl World {
             scaling: Scaling::of(&settings),
             settings,
         };
+
         world.instruct_checkers();
         let clocks_far_off = world.chance.one_in(4);
         let voters: Vec<NodeId> = (0..world.settings.nodes).map(NodeId).collect();
@@ -231,6 +232,7 @@ impl World {
             let start = Start::Bootstrap { voters: voters.clone() };
             world.add(*node, disk, start, ahead, u16::try_from(release).unwrap_or(TEST_APPLY_VERSION));
         }
+
         for client in world.clients.ids() {
             let delay = world.chance.between(1_000, 500_000);
             world.schedule.after(delay, Event::Wake { client });
@@ -262,6 +264,7 @@ impl World {
             let delay = self.chance.below(400_000);
             self.schedule.after(delay, Event::DisturbFounding);
         }
+
         if self.settings.scaling.has_splits() {
             self.schedule.after(800_000, Event::Scale);
         }
@@ -274,6 +277,7 @@ impl World {
         if self.settings.operator_micros > 0 && !self.settings.operator.is_empty() {
             self.schedule.after(self.settings.operator_micros, Event::Operate);
         }
+
         if self.backups.is_some() {
             self.schedule.after(1_000_000, Event::Backup);
         }
@@ -284,6 +288,7 @@ impl World {
             let delay = 500_000 + self.chance.below(self.settings.encryption.pause_micros);
             self.schedule.after(delay, Event::Keys);
         }
+
         if self.cluster_settings.is_some() {
             self.schedule.after(1_000_000, Event::ClusterSettings);
         }
@@ -296,6 +301,7 @@ impl World {
         state.apply_version_max = release;
         state.lacks_archive = matches!(state.start, Start::Join) && self.shares_archive();
         state.tick_micros = self.chance.between(22_500, 27_500);
+
         let removed = self.removed.remove(&node);
         state.sessions = self.nodes.get(&node).map(|before| before.sessions).or(removed).unwrap_or(0);
         self.nodes.insert(node, state);
@@ -315,11 +321,13 @@ impl World {
             };
             let reports = self.processes.run(next);
             self.schedule.advance(self.processes.now());
+
             let is_event = reports.is_empty();
             for (process, report) in reports {
                 self.count()?;
                 self.hear(process, report)?;
             }
+
             if is_event && let Some(event) = self.schedule.pop() {
                 self.count()?;
                 self.happen(event)?;
@@ -413,6 +421,7 @@ impl World {
         // The process may have been killed after an earlier report.
         let Some((node, _)) = node else { return self.hear_wrong_volume(process, report) };
         let node = *node;
+
         match report {
             Report::Started(handle) => self.started(node, handle),
             Report::NotStarted(error) => self.not_started(node, &error),
@@ -464,6 +473,7 @@ impl World {
         if let Some(running) = &mut state.running {
             running.handle = Some(handle);
         }
+
         self.backups.iter_mut().for_each(|backups| backups.add(state));
         self.keys.iter().for_each(|keys| keys.tool.add(state));
         self.cluster_settings.iter().for_each(|operator| operator.tool.add(state));
@@ -527,20 +537,25 @@ impl World {
         self.doomed.remove(&node);
         self.kill_on_wrong_volume(node, crash);
         self.cover_recovery(node);
+
         let Some(state) = self.nodes.get_mut(&node) else { return };
         let running = state.running.take();
         self.links.leave(node);
+
         let remains = running.as_ref().map(|running| self.processes.kill(running.process.number));
         state.disk.crash(crash);
         drop(remains);
+
         let Some(running) = running else { return };
         self.record_dropped(node, None);
         if matches!(crash, Crash::ProcessOnly | Crash::FailedSyncs) {
             self.reset_connections(node);
         }
+
         for write in running.persists.iter().flat_map(|persist| &persist.writes) {
             self.oracles.raft_logs.interrupted(node, write);
         }
+
         if let Some(handle) = &running.handle {
             self.copy_disk(node, handle.identity());
         }
@@ -562,6 +577,7 @@ impl World {
         if self.scaling.dead == Some(node) {
             return;
         }
+
         self.prepare_clocks_for(node);
         let is_taken = self.is_taken(node) || self.start_on_wrong_volume(node);
         let Some(state) = self.nodes.get_mut(&node) else { return };
@@ -576,6 +592,7 @@ impl World {
             self.coverage.add(Seen::Upgraded, u64::from(is_upgrade));
             state.apply_version_max = TEST_APPLY_VERSION;
         }
+
         state.start(&self.settings, &self.processes, &self.links, &self.store);
         let session = state.sessions;
         self.trace.note(self.schedule.now(), "start", &[("node", node.get()), ("session", session)]);

@@ -128,7 +128,8 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
 
 /// Runs `cargo xtask verify`.
 pub(crate) fn verify(workspace: &Workspace, mut options: pico_args::Arguments) -> Result<()> {
-    let (lists, is_json) = (options.contains("--list"), options.contains("--json"));
+    let lists = options.contains("--list");
+    let is_json = options.contains("--json");
     let installs = options.contains("--install");
     let steps = select(options)?;
     if is_json && !lists {
@@ -138,6 +139,7 @@ pub(crate) fn verify(workspace: &Workspace, mut options: pico_args::Arguments) -
         println!("{:?}", steps.iter().map(|step| step.name).collect::<Vec<_>>());
         return Ok(());
     }
+
     if lists {
         steps.iter().for_each(|step| println!("{:<22} {}", step.name, step.command_line()));
         return Ok(());
@@ -166,6 +168,7 @@ fn select(mut options: pico_args::Arguments) -> Result<Vec<Step>> {
     } else {
         gate()
     };
+
     if steps.len() < shards {
         return Err(Failure::Usage { problem: format!("{} checks give no {shards} shards", steps.len()) });
     }

@@ -92,6 +92,7 @@ pub(crate) fn install<'a>(
     if packages.is_empty() {
         return Ok(());
     }
+
     let apt = || Program::new("apt-get").variable("DEBIAN_FRONTEND", "noninteractive");
     workspace.run(&apt().arguments(["update"]))?;
     workspace.run(&apt().arguments(["install", "--yes"]).arguments(packages))
@@ -118,8 +119,8 @@ mod tests {
     #[test]
     fn the_failure_names_the_missing_packages() {
         let workspace = Workspace { root: ".".into(), target: "target".into() };
-        let (present, absent) =
-            (package("dash", "command -v sh"), package("absent", "command -v no-such-program"));
+        let present = package("dash", "command -v sh");
+        let absent = package("absent", "command -v no-such-program");
         assert!(require(&workspace, &[present]).is_ok());
         let failure = require(&workspace, &[present, absent]);
         assert!(matches!(failure, Err(Failure::Missing { packages }) if packages == "absent"));

@@ -55,6 +55,7 @@ pub(crate) fn run(workspace: &Workspace, seconds: u32, only: Option<&str>) -> Re
     if chosen.is_empty() {
         return Err(Failure::NoTarget { known: targets.join(", ") });
     }
+
     let machine = machine()?;
     build(workspace, &machine, only)?;
     let waiting = Mutex::new(chosen.into_iter());
@@ -66,11 +67,13 @@ pub(crate) fn run(workspace: &Workspace, seconds: u32, only: Option<&str>) -> Re
             rows.lock().unwrap_or_else(PoisonError::into_inner).push(row);
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 0..crate::programs::cores() {
             scope.spawn(work);
         }
     });
+
     let mut rows = rows.into_inner().unwrap_or_else(PoisonError::into_inner);
     rows.sort_by(|one, other| one.target.cmp(&other.target));
     print!("{}", table(&rows));
@@ -119,6 +122,7 @@ fn program(workspace: &Workspace, tree: &Tree, machine: &str, target: &str, seco
         .arguments(tree.folders_named("testdata"))
         .arguments(["-verbosity=0", "-print_final_stats=1"])
         .arguments([format!("-artifact_prefix={}/", findings.display())]);
+
     for (option, value) in [
         ("max_total_time", seconds),
         ("max_len", INPUT_BYTES_MAX),
@@ -162,6 +166,7 @@ fn table(rows: &[Row]) -> String {
             row.target, row.executions, row.inputs
         ));
     }
+
     let all: u64 = rows.iter().map(|row| row.executions).sum();
     table.push_str(&format!("{:<18} {:>7} {all:>12}\n", "all", ""));
     table
@@ -177,6 +182,7 @@ mod tests {
         let output = "Done 7 runs\nstat::number_of_executed_units: 1234\nstat::new_units_added:          5\n";
         assert_eq!(stat(output, "stat::number_of_executed_units:"), Some(1234));
         assert_eq!(stat(output, "stat::peak_rss_mb:"), None);
+
         let row = |target: &str, failure| Row {
             target: target.to_owned(),
             seconds: 9,
@@ -184,6 +190,7 @@ mod tests {
             inputs: 5,
             failure,
         };
+
         let found = Failure::NoTarget { known: "frame".to_owned() };
         let table = table(&[row("frame", None), row("footer", Some(found))]);
         assert!(table.contains("frame                  9 s         1234          5  no finding"), "{table}");

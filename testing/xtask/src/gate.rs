@@ -102,6 +102,7 @@ impl Step {
         if self.lane == Lane::First {
             println!("{heading}");
         }
+
         let mut row = Row::new(self.name, self.command_line());
         row.failure = self.run_commands(workspace, &mut row).err();
         match self.lane {
@@ -125,6 +126,7 @@ impl Step {
             row.usage.elapsed += ended.usage.elapsed;
             row.usage.processor += ended.usage.processor;
             row.output.push_str(&ended.output);
+
             if !ended.status.success() {
                 return Err(Failure::Exit {
                     command: format!("cargo xtask {command}"),
@@ -199,6 +201,7 @@ fn table(rows: &[Row], elapsed: Duration) -> String {
         let result = if row.failure.is_none() { "passed" } else { "FAILED" };
         table.push_str(&format!("{}  {result:<7} {}\n", times(row.name, row.usage), row.repeat));
     }
+
     let processor = rows.iter().map(|row| row.usage.processor).sum();
     table.push_str(&format!("{}\n", times("all", Usage { elapsed, processor })));
     table
@@ -238,6 +241,7 @@ mod tests {
             step("bad", Lane::Second),
             Step::task("good"),
         ];
+
         assert!(matches!(run_with(&steps, &runner), Err(Failure::Gate { count: 2, total: 4 })));
         let steps = [step("broken", Lane::Idle), step("good", Lane::First)];
         assert!(std::panic::catch_unwind(|| run_with(&steps, &runner)).is_err());

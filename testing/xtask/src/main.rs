@@ -129,9 +129,11 @@ fn help() -> String {
     for (usage, about) in TASKS {
         help.push_str(&format!("  {usage:<34} {about}\n"));
     }
+
     for system::Task { name, about, .. } in system::TASKS {
         help.push_str(&format!("  {:<34} {about}\n", format!("{name} [ARGS]")));
     }
+
     help.push_str("\nThe task passes ARGS to the program that it starts. Add --help to list them.\n");
     help.push_str(
         "From `kafka-clients` on, that is pytest: -k selects tests, and --programs DIR replaces the build.\n",

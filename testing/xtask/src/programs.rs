@@ -240,6 +240,7 @@ impl Program {
                 command.env_remove(name);
             }
         }
+
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         if let Some(folder) = folder {
             command.current_dir(folder);
@@ -254,6 +255,7 @@ impl Program {
             let quote = if value.contains(' ') { "'" } else { "" };
             line.push_str(&format!("{name}={quote}{value}{quote} "));
         }
+
         line.push_str(&self.name.to_string_lossy());
         for argument in &self.arguments {
             line.push(' ');

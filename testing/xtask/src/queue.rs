@@ -76,6 +76,7 @@ pub(crate) fn test_programs(messages: &str) -> Result<Vec<TestProgram>> {
             programs.push(TestProgram::from_message(&message).ok_or_else(unreadable)?);
         }
     }
+
     programs.sort_by_key(|program| (program.kind, program.name.clone()));
     Ok(programs)
 }
@@ -133,6 +134,7 @@ pub(crate) fn run(tests: &[Test], limit: Duration) -> Result<()> {
     if tests.is_empty() {
         return Err(Failure::Usage { problem: "no test has such a name".to_owned() });
     }
+
     let outcomes = run_all(tests, limit);
     print!("{}", slowest(&outcomes));
     let mut failed = 0;
@@ -142,6 +144,7 @@ pub(crate) fn run(tests: &[Test], limit: Duration) -> Result<()> {
             failed += 1;
         }
     }
+
     println!("{} passed, {failed} failed", outcomes.len() - failed);
     if failed == 0 { Ok(()) } else { Err(Failure::Tests { failed }) }
 }
@@ -155,6 +158,7 @@ fn run_all(tests: &[Test], limit: Duration) -> Vec<Outcome> {
             let sender = sender.clone();
             scope.spawn(move || std::iter::from_fn(next).try_for_each(|test| sender.send(test.run(limit))));
         }
+
         drop(sender);
         let numbered = (1..).zip(ended);
         numbered
@@ -232,6 +236,7 @@ mod tests {
             artifact("test", "cluster", true),
             r#"{"reason":"build-finished","success":true}"#.to_owned(),
         ];
+
         let programs = test_programs(&messages.join("\n")).unwrap();
         let names: Vec<&str> = programs.iter().map(|program| program.name.as_str()).collect();
         assert_eq!(names, ["node/cluster", "node"]);

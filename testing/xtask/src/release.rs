@@ -22,10 +22,12 @@ pub(crate) fn publish(workspace: &Workspace, mut options: pico_args::Arguments) 
     if !is_dry_run {
         check_tag(&options.free_from_str::<String>()?)?;
     }
+
     crate::reject_remaining(options)?;
     if installs {
         debian::install(workspace, debian::PUBLISHERS)?;
     }
+
     debian::require(workspace, debian::PUBLISHERS)?;
     let script = Program::new("python3").arguments(["-B", "packaging/publish.py"]);
     let downloads = workspace.target.join(DOWNLOADS);

@@ -119,6 +119,7 @@ pub(crate) fn features(workspace: &Workspace) -> Result<()> {
             format!("the tests link a build dependency of the demo; add it in testing/xtask/features: {line}")
         }))
         .collect();
+
     for finding in &findings {
         println!("{finding}");
     }
@@ -184,8 +185,8 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
 pub(crate) fn book(workspace: &Workspace) -> Result<()> {
     let copy = workspace.folder("book-source".as_ref())?;
     workspace.run(&Program::new("cp").arguments(["-R", "book.toml", "docs"]).arguments([&copy]))?;
-    let (path, contents) =
-        (copy.join(tidy::book::SUMMARY), tidy::book::contents(&Tree::read(&workspace.root)?));
+    let path = copy.join(tidy::book::SUMMARY);
+    let contents = tidy::book::contents(&Tree::read(&workspace.root)?);
     std::fs::write(&path, contents).map_err(|source| Failure::Write { path, source })?;
     let build = Program::new(MDBOOK.install(workspace)?).arguments(["build", "--dest-dir"]);
     workspace.run(&build.arguments([workspace.target.join("book"), copy]))
@@ -226,9 +227,11 @@ pub(crate) fn test(workspace: &Workspace, seed: u64, size: TestSize, texts: &[St
         folder: workspace.root.clone(),
         proof: "test result: ok.",
     }];
+
     for program in queue::test_programs(&messages)? {
         tests.extend(program.tests()?);
     }
+
     tests.retain(|test| texts.is_empty() || texts.iter().any(|text| test.name.contains(text)));
     let configured = |test: Test| {
         let program = test.program.variable("PROPTEST_RNG_SEED", seed.to_string());
@@ -304,6 +307,7 @@ fn check_copy(workspace: &Workspace, example: &str, copy: &Path) -> Result<()> {
     std::fs::read_to_string(&manifest)
         .and_then(|text| std::fs::write(&manifest, text.replace("path = \"../../", &root)))
         .map_err(|source| Failure::Write { path: manifest.clone(), source })?;
+
     let target = workspace.folder(Path::new("copied-examples"))?;
     let check = cargo(["check", "--manifest-path"]).arguments([manifest]);
     workspace.run(&check.variable("CARGO_TARGET_DIR", target))
@@ -317,6 +321,7 @@ pub(crate) fn slow_readers(workspace: &Workspace, programs: Option<PathBuf>) -> 
         let example = ["--package=tidelog-redis-streams", "--features=jemalloc"];
         workspace.run(&cargo(["build", "--locked", "--release"]).arguments(example))?;
     }
+
     let node = programs.unwrap_or_else(|| workspace.target.join("release")).join("redis-streams");
     // `cargo test --test` would select other targets than the build of all tests, and compile most crates again.
     let messages = workspace.read(&whole_build().arguments(["--message-format=json-render-diagnostics"]))?;
@@ -473,6 +478,7 @@ impl Tool {
         if version.output(None).is_ok_and(|output| String::from_utf8_lossy(&output).contains(self.version)) {
             return Ok(program);
         }
+
         workspace.run(
             &cargo(["install", "--locked", "--debug", "--version", self.version, "--root"])
                 .arguments([&root])

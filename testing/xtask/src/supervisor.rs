@@ -85,6 +85,7 @@ fn collect(supervisor: &Program, folder: &Path, shown: Output) -> io::Result<(Ex
         if shown == Output::Printed {
             println!("{line}");
         }
+
         output.push_str(&line);
         output.push('\n');
     }
@@ -115,6 +116,7 @@ fn run_to_end(command: &mut std::process::Command, limit: Duration) -> io::Resul
     let program = Pid::from_child(&command.spawn()?);
     std::thread::spawn(move || kill_after(limit));
     std::thread::spawn(kill_at_end_of_input);
+
     let status = loop {
         if let Some((ended, status)) = wait(WaitOptions::empty())?
             && ended == program
@@ -122,6 +124,7 @@ fn run_to_end(command: &mut std::process::Command, limit: Duration) -> io::Resul
             break status;
         }
     };
+
     // The children of a killed process become ours. `wait` fails at once if there is no child, which saves the search.
     while wait(WaitOptions::NOHANG).is_ok() && kill_children() > 0 {
         wait(WaitOptions::empty())?;

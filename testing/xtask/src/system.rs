@@ -118,6 +118,7 @@ impl Task {
             (None, Kind::Comparison) => steps::optimized(workspace, "dist")?,
             (None, _) => steps::build(workspace).map(|()| workspace.target.join("debug"))?,
         };
+
         let python = python(workspace, name)?;
         let program = if matches!(kind, Kind::Isolated(_)) {
             let namespaces = ["--net", "--pid", "--mount-proc", "--kill-child"];
@@ -125,6 +126,7 @@ impl Task {
         } else {
             Program::new(python)
         };
+
         let pytest = format!(
             "pytest --config-file={PROJECT} testing/system/{}",
             paths.replace(' ', " testing/system/")
@@ -136,6 +138,7 @@ impl Task {
             }
             Kind::Module => format!("system.{paths}"),
         };
+
         let program = program
             .variable("PYTHONDONTWRITEBYTECODE", "1")
             .variable("PYTHONPATH", "testing")
@@ -166,6 +169,7 @@ fn python(workspace: &Workspace, task: &str) -> Result<PathBuf> {
         let pip = Program::new(&python).arguments(["-m", "pip", "--disable-pip-version-check", "install"]);
         pip.arguments(pinned("base").chain(pinned(task)))
     };
+
     // Without the network, this succeeds if all versions are there.
     if !workspace.succeeds(&pip().arguments(["--no-index"])) {
         workspace.run(&Program::new("python3").arguments(["-m", "venv"]).arguments([&environment]))?;

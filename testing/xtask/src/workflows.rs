@@ -11,7 +11,8 @@ const PACKAGES: [&str; 2] = ["actionlint=1.7.12", "shellcheck=0.11.0"];
 /// Installs the checkers below the target directory if they are missing there, and runs them.
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     let prefix = workspace.target.join("installed").join(PACKAGES.join("-").replace('=', "-"));
-    let (actionlint, shellcheck) = (prefix.join("bin/actionlint"), prefix.join("bin/shellcheck"));
+    let actionlint = prefix.join("bin/actionlint");
+    let shellcheck = prefix.join("bin/shellcheck");
     // actionlint would silently do without shellcheck.
     if !actionlint.is_file() || !shellcheck.is_file() {
         let create = ["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"];

@@ -104,6 +104,7 @@ pub(crate) async fn run(
             if consent.is_needed() {
                 Box::pin(ask(&archive, &name.to_string(), profile)).await?;
             }
+
             archive.remove_backup(&name).await?;
             let cluster = archive.id().to_string();
             let json = json!({ "deleted": name.to_string(), "cluster": cluster });
@@ -126,6 +127,7 @@ async fn ask(archive: &Archive, name: &str, profile: Option<&Path>) -> Result<()
     {
         cluster = online::cluster_name(&client).await;
     }
+
     let all = fact(list(archive, times::rfc3339)).await.map(|listed| listed.backups);
     let backup = all.iter().flatten().find(|backup| backup.name == name);
     let size = |backup: &ListedBackup| {
@@ -152,12 +154,15 @@ async fn take(
     client: &Client,
     output: &Output,
 ) -> Result<()> {
-    let (seed, timeout) = (fastrand::u64(..), Duration::from_secs(wait_seconds));
+    let seed = fastrand::u64(..);
+    let timeout = Duration::from_secs(wait_seconds);
     let name = name.map_or_else(|| default_name(seed), |name| name.to_string());
     let options = Options { name: name.clone(), channels, keep, reads_back: !quick, timeout, seed };
     let bar = Bar(progress::steps(0, "saving groups"));
     let Taken { cluster, channels } = backup::take(&online::admin(client), options, &bar).await?;
-    let (mut rows, mut partitions) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut partitions = Vec::new();
+
     for (channel, generation, ends) in channels {
         for (partition, end) in (0..).map(Partition).zip(ends) {
             let log = LogId { generation, partition }.to_string();
@@ -166,6 +171,7 @@ async fn take(
                 .push(json!({ "channel": channel, "partition": partition, "log": log, "archived": end }));
         }
     }
+
     let cluster = cluster.to_string();
     let checked = if quick { "the store lists all its objects" } else { "read back from the store" };
     let table = table(&["channel", "partition", "end"], rows);
@@ -190,9 +196,11 @@ impl Answer for Listed {
                 .map(|ListedPartition { offsets: [start, end], .. }| end.saturating_sub(*start))
                 .sum();
             let of = if backup.partial { "some channels" } else { "the cluster" };
-            let (bytes, exclusive) = (HumanBytes(backup.bytes), HumanBytes(backup.exclusive_bytes));
-            let (expires, partitions) =
-                (backup.expires.as_deref().unwrap_or("never"), backup.partitions.len());
+            let bytes = HumanBytes(backup.bytes);
+            let exclusive = HumanBytes(backup.exclusive_bytes);
+            let expires = backup.expires.as_deref().unwrap_or("never");
+            let partitions = backup.partitions.len();
+
             row(&[
                 &backup.name,
                 &backup.created,
@@ -205,6 +213,7 @@ impl Answer for Listed {
                 &state(backup),
             ])
         });
+
         let others =
             [(&self.unfinished, "unfinished"), (&self.damaged, "damaged manifest; holds all segments")]
                 .into_iter();
@@ -215,10 +224,12 @@ impl Answer for Listed {
             ["backup", "created", "expires", "of", "partitions", "offsets", "bytes", "exclusive", "state"];
         let mut text = format!("cluster {}\n{}", self.cluster, table(&head, backups.chain(others)));
         let mut gaps = Vec::new();
+
         for ListedBackup { name, partitions, .. } in &self.backups {
             let with_gaps = partitions.iter().filter(|log| !log.missing.is_empty());
             gaps.extend(with_gaps.map(|log| row(&[name, &log.channel, &log.partition, &log.missing])));
         }
+
         if !gaps.is_empty() {
             text += &format!("\n\n{}", table(&["backup", "channel", "partition", "missing"], gaps));
         }

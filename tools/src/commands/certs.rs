@@ -159,6 +159,7 @@ fn issue(CertsIssue { dir, node, client, days }: CertsIssue, output: &Output) ->
             (name, pair)
         }
     };
+
     make_way(&dir, &name, &pair)?;
     note_replaced(&dir, &name);
     let (cert, key) = write_pair(&dir, &name, &pair)?;
@@ -170,15 +171,18 @@ fn issue(CertsIssue { dir, node, client, days }: CertsIssue, output: &Output) ->
 /// A new pair replaces only one of the same holder. Other files get a new name, because the doctor heals a broken pair with
 /// a new one. The files of the authority stay, although a host may be called `ca`.
 fn make_way(folder: &Path, name: &str, new: &PemPair) -> Result<()> {
-    let (cert, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
+    let cert = folder.join(format!("{name}.pem"));
+    let key = folder.join(format!("{name}.key"));
     if matches!(name, "ca" | "ca-next" | "ca-before") {
         return files::check_absent([cert, key]);
     }
+
     let holder = |facts: CertificateFacts| (facts.member, facts.common_name);
     let new = holder(CertificateFacts::read(&PemFile { path: &cert, text: &new.cert })?);
     if read_facts(&cert).is_ok_and(|old| holder(old) == new) {
         return Ok(());
     }
+
     for path in [cert, key] {
         if let Some(kept) = files::move_away(&path)? {
             crate::output::warn(&format!("kept the earlier {} as {}", path.display(), kept.display()));
@@ -225,6 +229,7 @@ fn issue_for_kafka(asked: &CertsKafka) -> Result<(PathBuf, PathBuf, Option<Times
         write_authority(dir, authority.cert_pem(), authority.key_pem())?;
         authority
     };
+
     let expires = asked.days.map(in_days);
     let authority = match expires {
         Some(end) => authority.expiring(TimestampMs(end.as_millisecond())),
@@ -236,10 +241,12 @@ fn issue_for_kafka(asked: &CertsKafka) -> Result<(PathBuf, PathBuf, Option<Times
             (first.map(Host::to_string).unwrap_or_default(), authority.issue_server(&asked.hosts)?)
         }
     };
+
     make_way(dir, &name, &pair)?;
     if asked.user.is_some() {
         note_replaced(dir, &name);
     }
+
     let (cert, key) = write_pair(dir, &name, &pair)?;
     Ok((cert, key, expires))
 }
@@ -276,6 +283,7 @@ pub(crate) fn issue_node(ca: &Path, folder: &Path, node: NodeId) -> Result<()> {
     if files::exists(&folder.join(format!("{name}.pem"))) {
         return Ok(());
     }
+
     let authority = read_authority(ca, Authority::load)?;
     files::create_folder(folder)?;
     if ca != folder {
@@ -294,13 +302,16 @@ pub(crate) fn read_authority<T>(
     folder: &Path,
     load: fn(&PemFile, &PemFile) -> tidelog_tls::Result<T>,
 ) -> Result<T> {
-    let (cert_path, key_path) = (folder.join("ca.pem"), folder.join("ca.key"));
-    let (cert, key) = (files::read(&cert_path)?, files::read(&key_path)?);
+    let cert_path = folder.join("ca.pem");
+    let key_path = folder.join("ca.key");
+    let cert = files::read(&cert_path)?;
+    let key = files::read(&key_path)?;
     Ok(load(&PemFile { path: &cert_path, text: &cert }, &PemFile { path: &key_path, text: &key })?)
 }
 
 pub(crate) fn write_pair(folder: &Path, name: &str, pair: &PemPair) -> Result<(PathBuf, PathBuf)> {
-    let (cert, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
+    let cert = folder.join(format!("{name}.pem"));
+    let key = folder.join(format!("{name}.key"));
     files::replace(&key, &pair.key, Access::Owner)?;
     files::replace(&cert, &pair.cert, Access::Public)?;
     Ok((cert, key))

@@ -63,6 +63,7 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             let start = start_offset.map(Offset).map_or(ChannelStart::Continue, ChannelStart::At);
             let options = ChannelOptions { start, settings };
             let new = |name| NewChannel { name, partitions, replicas, segment_bytes: None };
+
             match (names.as_slice(), count) {
                 ([name], None) => {
                     create_one(client, new(name.clone()), options, if_not_exists, output).await?;
@@ -97,6 +98,7 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             if dry_run {
                 return Box::pin(preview::dry_run(client, change.proposed(&name), output)).await;
             }
+
             let preview = Box::pin(change.announce(client, &name, replicas, consent)).await?;
             match replicas {
                 Some(count) => {
@@ -173,6 +175,7 @@ impl Change {
         if let Some(name) = self.reset.iter().find(|name| Setting::named(name).is_none()) {
             return refused("--reset", name.clone(), "a setting that `tidelog channel describe` lists");
         }
+
         for (name, text) in &self.set {
             let found = format!("{name}={text}");
             let Some(setting) = Setting::named(name).filter(|setting| setting.parse(text).is_some()) else {
@@ -202,7 +205,8 @@ impl Change {
 /// Changes the number of replicas, and waits for that. The `rest` comes last, because nobody can undo new partitions or
 /// retention. `min.insync.replicas` must fit at all times, so it comes first if the channel gets fewer replicas.
 async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change, seconds: u64) -> Result<()> {
-    let (mut first, mut generation) = (None, None);
+    let mut first = None;
+    let mut generation = None;
     if !rest.is_empty() {
         let channel = client.channel(name).await?;
         rest.check(&channel, count)?;
@@ -211,6 +215,7 @@ async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change,
             first = Some(rest.take(Setting::MinInsyncReplicas)).filter(|change| !change.is_empty());
         }
     }
+
     let request = BalanceRequest::SetReplicas { channel: name.to_owned(), generation, count };
     let applied = if let Some(first) = first {
         first.apply(client, name).await?;
@@ -226,15 +231,18 @@ async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change,
         client.admin().change_balance(request).await?;
         format!("`{name}` is set to {count} replicas")
     };
+
     let waited = await_replicas(client, name, count, seconds).await;
     if rest.is_empty() {
         return waited;
     }
+
     let incomplete = |fate: &str, cause: &CliError| CliError::Incomplete {
         state: format!("{applied}, but the other changes {fate}"),
         cause: cause.to_string(),
     };
     waited.map_err(|cause| incomplete("were not sent", &cause))?;
+
     let now = client.channel(name).await.map_err(|cause| incomplete("were not sent", &cause.into()))?;
     if Some(now.generation) != generation {
         let state = format!("the other changes of `{name}` were not sent");
@@ -309,7 +317,9 @@ async fn describe(
             Box::pin(transaction::held(client, name)),
             Box::pin(tokio::time::timeout(STARTS_WITHIN, client.admin().log_starts(name)))
         );
-        let (channel, starts) = (channel?, starts.ok().and_then(|answer| answer.ok()).unwrap_or_default());
+
+        let channel = channel?;
+        let starts = starts.ok().and_then(|answer| answer.ok()).unwrap_or_default();
         let partitions = partition_table(std::slice::from_ref(&channel), true);
         let replicas = replicas.ok().and_then(|answer| answer.ok());
         let line = replicas.map(|found| format!("\n{}", replication(found))).unwrap_or_default();
@@ -320,11 +330,13 @@ async fn describe(
             "replication",
             json!(replicas),
         );
+
         match held {
             Ok((held, views)) => (format!("{text}{held}"), with(json, "held", views), None),
             Err(cause) => (text, json, Some(format!("open transactions are unknown: {cause}"))),
         }
     };
+
     let settings = client.admin().settings(name).await?;
     let text = settings_table(settings.iter());
     let json = with(with(json, "settings", json!(settings)), "preview", json!(preview));
@@ -334,7 +346,8 @@ async fn describe(
 
 /// Where each of so many `partitions` starts, and what holds that start.
 fn starts_table(partitions: usize, starts: &[LogStarts]) -> String {
-    let (mut rows, mut starts) = (Vec::new(), starts.iter().peekable());
+    let mut rows = Vec::new();
+    let mut starts = starts.iter().peekable();
     for partition in (0_u32..).take(partitions) {
         let Some(LogStarts { log, nodes, archive, .. }) =
             starts.next_if(|one| one.partition.get() == partition)
@@ -393,14 +406,16 @@ async fn create_many(
     output: &Output,
 ) -> Result<()> {
     let started = Instant::now();
-    let (names, asked): (Vec<String>, usize) =
-        (channels.iter().map(|channel| channel.name.clone()).collect(), channels.len());
+    let names: Vec<String> = channels.iter().map(|channel| channel.name.clone()).collect();
+    let asked: usize = channels.len();
     let bar = progress::steps(asked, "creating channels");
     let mut refused = Vec::new();
     let mut existing = 0;
     let mut names = names.into_iter();
+
     for portion in channel_portions(channels) {
-        let (first, size) = (names.len() == asked, portion.len());
+        let first = names.len() == asked;
+        let size = portion.len();
         match client.admin().create_channels(portion, options).await {
             Ok(outcomes) => {
                 for (outcome, name) in outcomes.into_iter().zip(names.by_ref()) {
@@ -431,13 +446,16 @@ async fn create_many(
             }
         }
     }
+
     bar.finish_and_clear();
-    let (failed, seconds) = (refused.len(), started.elapsed().as_secs_f64());
+    let failed = refused.len();
+    let seconds = started.elapsed().as_secs_f64();
     let created = asked - failed - existing;
     let line = |channel: &RefusedChannel| format!("{}: {}\n", channel.name, channel.failure.error);
     let lines: String = refused.iter().map(line).collect();
     let json = json!({ "created": created, "refused": refused, "seconds": seconds });
     let text = format!("{lines}created {created} channels in {seconds:.1} s");
+
     if may_exist {
         output.show(&format!("{text}, and {existing} existed already"), &with(json, "existing", existing));
     } else {
@@ -456,15 +474,20 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
     let warning = usage.as_ref().err().map(|error| format!("sizes and rates are unknown: {error}"));
     let mut usage: BTreeMap<String, ChannelUsage> =
         usage.into_iter().flatten().map(|usage| (usage.name.clone(), usage)).collect();
-    let (mut rows, mut channels) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut channels = Vec::new();
+
     for channel in metadata?.channels {
         let ChannelInfo { name, generation, uuid, replicas, segment_bytes, .. } = channel;
-        let (partitions, uuid) = (channel.partitions.len(), uuid.to_string());
+        let partitions = channel.partitions.len();
+        let uuid = uuid.to_string();
         let state = json_name(channel.state);
         let used = usage.remove(&name).unwrap_or_default();
-        let (size, records) = (or_unknown(used.bytes.map(HumanBytes)), or_unknown(used.records));
+        let size = or_unknown(used.bytes.map(HumanBytes));
+        let records = or_unknown(used.records);
         let written = rate(used.records_in_per_second, used.bytes_in_per_second);
         let read = rate(used.records_out_per_second, used.bytes_out_per_second);
+
         rows.push(row(&[
             &name,
             &generation,
@@ -477,6 +500,7 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
             &read,
             &unwritable.text(&name),
         ]));
+
         let json = json!({
             "name": name, "generation": generation, "uuid": uuid, "state": state,
             "partitions": partitions, "replicas": replicas, "segment_bytes": segment_bytes,
@@ -486,6 +510,7 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
         });
         channels.push(unwritable.add_to(json, &name));
     }
+
     let head = [
         "channel",
         "generation",

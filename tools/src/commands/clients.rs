@@ -37,6 +37,7 @@ pub(crate) async fn connections(asked: Connections, client: &Client, output: &Ou
     let found =
         client.admin().connections(ConnectionFilter { node: node.map(NodeId), principal, text }).await?;
     output.show(&connection_table(&found.connections, found.total), &json!(found));
+
     let mut reasons: Vec<_> =
         found.unanswered.iter().map(|node| format!("node {node} has not answered")).collect();
     if found.total > wide(found.connections.len()) {
@@ -69,8 +70,9 @@ pub(crate) async fn readers(channel: &str, client: &Client, output: &Output) -> 
 fn connection_table(listed: &[ClientConnection], total: u64) -> String {
     let chosen = |text: &str| or_dash(Some(text).filter(|text| !text.is_empty()));
     let rows = listed.iter().map(|one| {
-        let (id, software, since) =
-            (chosen(&one.client_id), chosen(&one.software), times::to_the_second(one.since));
+        let id = chosen(&one.client_id);
+        let software = chosen(&one.software);
+        let since = times::to_the_second(one.since);
         row(&[&one.node, &one.protocol.name(), &one.principal, &one.address, &since, &id, &software])
     });
     let text = table(&["node", "protocol", "principal", "address", "since", "client id", "software"], rows);

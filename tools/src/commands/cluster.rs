@@ -65,7 +65,8 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::Drain(drain) => Box::pin(leaders::drain(&drain, &client().await?, output)).await,
         Cluster::Rebalance(asked) => Box::pin(rebalance::run(&asked, &client().await?, output)).await,
         Cluster::ConfirmTime => {
-            let (client, time) = (client().await?, times::now());
+            let client = client().await?;
+            let time = times::now();
             client.admin().confirm_time(time).await?;
             let text = format!("the time is confirmed: {}", times::to_the_second(time));
             output.show(&text, &serde_json::json!({ "time": time }));
@@ -81,7 +82,8 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
 }
 
 async fn name(new: Option<ClusterName>, client: &Client, output: &Output) -> Result<()> {
-    let (old, id) = (client.admin().cluster_name().await?, client.cluster_id());
+    let old = client.admin().cluster_name().await?;
+    let id = client.cluster_id();
     let shown = ClusterName::or_id(old.clone(), id);
     let (text, name) = match new.map(|new| new.to_string()) {
         Some(new) => {

@@ -62,13 +62,16 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
     if consume.search != search::SearchFlags::default() {
         return Box::pin(search::run(&consume, info.generation, client, output)).await;
     }
+
     let committed = match &consume.group {
         Some(name) => committed(client, name).await?,
         None => BTreeMap::new(),
     };
+
     // Otherwise each partition without new records would delay the next one.
     let max_wait = if consume.follow { WAIT } else { Duration::ZERO };
-    let (node, uncommitted) = (consume.node, consume.uncommitted);
+    let node = consume.node;
+    let uncommitted = consume.uncommitted;
     let options = ConsumerOptions { max_wait, node, uncommitted, ..ConsumerOptions::default() };
     let reading =
         Reading::new(client.clone(), info.name.clone(), options, sources(&consume, &info, &committed)?);
@@ -85,6 +88,7 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
         false if output.is_json() && group.is_none() => Extent::Whole,
         false => Extent::Stable,
     };
+
     let task = tokio::spawn(Box::pin(Arc::clone(&reading).run(extent, chunks)));
     // Otherwise a signal ends the process at once, which loses nothing.
     let mut signal: Pin<Box<dyn Future<Output = io::Result<()>>>> = match consume.follow || group.is_some() {
@@ -107,6 +111,7 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
         Err(error @ CliError::NotCommitted { .. }) => return Err(error),
         Err(error) => Err(error),
     };
+
     match &mut group {
         Some(group) => read.and(group.commit(&mut printer).await),
         None => read,
@@ -135,6 +140,7 @@ fn sources(
         if let Some(node) = consume.node.map(NodeId).filter(|node| !found.replicas.contains(node)) {
             return Err(CliError::NoReplica { log: found.log, node });
         }
+
         let start = committed.get(&found.log).copied().map_or(consume.from, Start::Offset);
         sources.push(Source {
             log: found.log,
@@ -143,6 +149,7 @@ fn sources(
             is_commit: committed.contains_key(&found.log),
         });
     }
+
     if let Some(partition) = consume.partition.filter(|_| sources.is_empty()) {
         let partitions = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX);
         return Err(
@@ -168,6 +175,7 @@ async fn print(
                 None => advance(&mut received, printer, output).await,
             }
         };
+
         let step: Option<Result<Step>> = match &group {
             Some(group) => timeout_at(group.due, step).await.ok(),
             None => Some(step.await),
@@ -177,6 +185,7 @@ async fn print(
             (Some(Step::Ended(how)), _) => ended = Some(how),
             (Some(Step::Done) | None, _) => {}
         }
+
         if let Some(group) = group.as_mut().filter(|group| Instant::now() >= group.due) {
             group.commit(printer).await?;
         }
@@ -200,6 +209,7 @@ async fn advance(
     if printer.has_enough() {
         return Ok(Step::Ended(Ended::Enough));
     }
+
     let Some(chunk) = received.recv().await else { return Ok(Step::Ended(Ended::Read)) };
     output.set_answered();
     printer.accept(chunk);

@@ -65,6 +65,7 @@ pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Res
     | Cursor::List { place }
     | Cursor::Delete { place, .. }) = &cursor;
     let log = client.log(&place.channel, place.partition).await?;
+
     match cursor {
         Cursor::Set { place, name, offset } => {
             client.set_cursor(&place.channel, log, &name, Offset(offset)).await?;

@@ -83,6 +83,7 @@ pub(crate) async fn on_own_cluster<R: Answer>(
     if let Ok(result) = &done {
         output.print(result);
     }
+
     let kept = done.and_then(|result| verdict.map_or(Ok(()), |verdict| verdict(&result)));
     if keep || stopped.is_err() || (verdict.is_some() && kept.is_err()) {
         eprintln!("the cluster's directory remains: {}", dir.display());
@@ -116,6 +117,7 @@ impl Run {
             extent.bytes,
             self.source.path.display()
         ));
+
         let layout = self.up().await?;
         let profile = layout.profile();
         let client = online::connect(Some(&profile), Timeouts::Work)?;
@@ -127,6 +129,7 @@ impl Run {
         let (sent, kill, failover) = self.stream(&client, &layout, extent).await?;
         let records = sent.records;
         say("all records are acknowledged; waiting until all replicas have them");
+
         let chains = agreed(&profile, records).await?;
         let mut nodes = Vec::new();
         for (node, chain) in chains {
@@ -134,6 +137,7 @@ impl Run {
             let verdict = self.read_back(&client, node).await?;
             nodes.push(NodeReport { node, chain, verdict });
         }
+
         Ok(Report {
             source: self.source.path.clone(),
             sent: extent,
@@ -168,15 +172,18 @@ impl Run {
         let chunks = hold_back(self.source.lines(Some(KEY))?, batch_records, size.records * 2 / 3, held)?;
         let mut times = Vec::new();
         let shape = "{wide_bar} {human_pos} of {human_len} records acknowledged, {per_sec}";
-        let (bar, started) = (progress::styled(ProgressBar::new(size.records), shape), Instant::now());
+        let bar = progress::styled(ProgressBar::new(size.records), shape);
+        let started = Instant::now();
         let counted = {
-            let (times, bar) = (&mut times, &bar);
+            let times = &mut times;
+            let bar = &bar;
             move |records| {
                 times.push(started.elapsed());
                 bar.set_position(records);
                 acknowledged.send_replace(records);
             }
         };
+
         let shape = produce::Shape { batch_records, ..produce::Shape::default() };
         let sending = produce::send(client, CHANNEL, shape, chunks, counted);
         let dying = async {
@@ -188,12 +195,14 @@ impl Run {
             self.revive(client, &kill, watched, &bar).await?;
             Ok::<Kill, CliError>(kill)
         };
+
         let (sent, kill) = tokio::join!(Box::pin(sending), Box::pin(dying));
         bar.finish_and_clear();
         let sent = sent?;
         if let Some(failure) = sent.failure {
             return Err(failure);
         }
+
         let kill = kill?;
         let failover = Failover::find(&times, kill.at);
         Ok((sent.summary, kill, failover))
@@ -214,10 +223,12 @@ impl Run {
         if acknowledged.wait_for(|count| *count >= records).await.is_err() {
             return Err(CliError::Interrupted);
         }
+
         // An election may be in progress.
         let node = next_leader(client, None).await?;
         let process = layout.process(node.get());
         process.signal(Ending::Kill)?;
+
         let kill = Kill { node, at: started.elapsed(), acknowledged: *acknowledged.borrow() };
         process.end(TIMEOUT.as_secs()).await?;
         bar.suspend(|| {
@@ -254,6 +265,7 @@ impl Run {
         let reading =
             tokio::spawn(Box::pin(async move { read_available(consumer, &chunks).await.map(drop) }));
         let mut comparison = Comparison::new(self.source.lines(None)?);
+
         while let Some(chunk) = received.recv().await {
             for record in &chunk.records {
                 comparison.value(record.value.as_deref().unwrap_or_default())?;

@@ -90,6 +90,7 @@ impl Dev {
             kafka_port: self.kafka_port,
             ..Shape::default()
         };
+
         if self.dir.as_deref().map(Layout::load).transpose()?.flatten().is_some() {
             return Ok((asked, None));
         }
@@ -101,6 +102,7 @@ impl Dev {
             let claim = BlockClaim::take(nodes)?;
             return Ok((Shape { base_port: Some(claim.base_port), ..new }, Some(claim)));
         }
+
         let kafka_port = self.kafka_port.or(self.command.is_empty().then_some(KAFKA_PORT));
         Ok((Shape { base_port: Some(base_port), kafka_port, ..new }, None))
     }
@@ -112,6 +114,7 @@ fn take_directory(named: Option<&Path>) -> Result<(Leftovers, FolderLock)> {
     if named.is_none() {
         files::create_private_folder(&dir)?;
     }
+
     let lock = profiles::dev::lock(&dir)?;
     if Layout::load(&dir)?.is_some_and(|layout| layout.check_runs().is_ok()) {
         return Err(CliError::AlreadyRuns { dir });
@@ -140,6 +143,7 @@ async fn serve(
         _ = &mut interrupted => return Err(CliError::Interrupted),
     };
     let addresses = Addresses::of(&layout)?;
+
     if let Some((program, arguments)) = dev.command.split_first() {
         // Standard output belongs to the command.
         output.set_answered();
@@ -241,6 +245,7 @@ impl Addresses {
             format!("  commands          {commands}"),
             format!("  data              {} ({fate})", dir.display()),
         ];
+
         let json = json!({
             "bootstrap_servers": kafka, "http": http, "url": url, "profile": profile.display().to_string(),
             "dir": dir.display().to_string(), "temporary": is_temporary

@@ -57,7 +57,9 @@ impl Events {
 impl Answer for Event {
     fn text(&self) -> String {
         let Self { number, time, node, kind, actor, text } = self;
-        let (time, kind, actor) = (to_the_second(*time), kind.name(), actor.as_deref().unwrap_or("-"));
+        let time = to_the_second(*time);
+        let kind = kind.name();
+        let actor = actor.as_deref().unwrap_or("-");
         format!("{number:>6}  {time}  node {node}  {kind:<7}  {:<13}  {}", printable(actor), printable(text))
     }
 }
@@ -96,6 +98,7 @@ pub(crate) async fn run(flags: Events, client: &Client, output: &Output) -> Resu
         output.print(&page);
         return Ok(());
     }
+
     output.set_answered();
     tokio::select! {
         followed = Box::pin(follow(&flags, client, output, page, last)) => followed,
@@ -114,6 +117,7 @@ async fn newest(
     let last = page.last().map_or(0, |event| event.number);
     let mut events = Vec::new();
     let mut dropped = 0;
+
     // The newest number that is not looked at yet.
     let mut next = last;
     while next > 0 && events.len() < flags.count {
@@ -124,9 +128,11 @@ async fn newest(
                 events.extend(Some(event).filter(|event| flags.shows(event)));
             }
         }
+
         if events.len() >= flags.count {
             break;
         }
+
         // The page had all events above this number.
         let after = request.after.unwrap_or(next).min(next);
         dropped += next - after;
@@ -134,6 +140,7 @@ async fn newest(
         request.after = Some(next.saturating_sub(EVENTS_PER_ANSWER_MAX.into()));
         page = if next > 0 { ask(request).await?.events } else { Vec::new() };
     }
+
     events.reverse();
     Ok((EventPage { events, dropped, current }, last))
 }
@@ -170,6 +177,7 @@ async fn follow(
         if page.events.is_empty() {
             tokio::time::sleep(PAUSE).await;
         }
+
         let was_current = page.current;
         let request = EventsRequest { after: Some(last), count: EVENTS_PER_ANSWER_MAX, wait_ms: WAIT_MS };
         page = match client.admin().events(request).await {
@@ -232,6 +240,7 @@ mod tests {
                 .collect();
             Ok(EventPage { events, dropped: 0, current: true })
         };
+
         let (page, _) =
             newest(&Events { follow: false, kinds: Vec::new(), count: 9_999 }, list).await.unwrap();
         assert!(page.events.iter().map(|event| event.number).eq(kept()));
@@ -240,7 +249,8 @@ mod tests {
 
     #[test]
     fn a_hostile_name_stays_on_its_line() {
-        let (actor, text) = (Some("user:\r".to_owned()), "deleted `a\n\u{1b}[2J`".to_owned());
+        let actor = Some("user:\r".to_owned());
+        let text = "deleted `a\n\u{1b}[2J`".to_owned();
         let expected =
             r"     7  1970-01-01T00:00:00Z  node 1  leader   user:\r        deleted `a\n\u{1b}[2J`";
         assert_eq!(Event { actor, text, ..event(7) }.text(), expected);

@@ -130,6 +130,7 @@ pub(crate) async fn run(flags: HealthFlags, profile: Option<&Path>, output: &Out
     if let Some(loss) = acknowledge {
         online::reach(profile, Timeouts::Work).await?.admin().acknowledge_loss(loss).await?;
     }
+
     let config = if config.is_some() { config } else { own_node::default_config(profile)? };
     let client = match config {
         Some(config) => online::client_of(own_node::profile(config)?, Timeouts::Look),
@@ -143,6 +144,7 @@ pub(crate) async fn run(flags: HealthFlags, profile: Option<&Path>, output: &Out
         Err(CliError::Client(error)) => Verdict::Unknown(error.to_string()),
         Err(error) => return Err(error),
     };
+
     output.print(&Shown { verdict: &verdict, acknowledged: acknowledge });
     match verdict.health() {
         Ok(health) if is_good(health) => Ok(()),
@@ -176,6 +178,7 @@ async fn awaited(
             }
             Verdict::Known(_) | Verdict::Unknown(_) => wait,
         };
+
         if started.elapsed() >= timeout {
             return verdict;
         }

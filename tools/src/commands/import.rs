@@ -76,6 +76,7 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         output.print(&Box::pin(stream::import(client, channel, import.partition, &import.input)).await?);
         return Ok(());
     }
+
     let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
     let source = Source::open(Arc::new(KeepOwner), dirs, doctor::uncovered)?;
     let generation = generation.map(Generation);
@@ -84,8 +85,10 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         UnprovenChoice::Omit => Unproven::Omit,
     });
     let choices = Choices { skip_damaged, unproven };
-    let (admin, bar) = (online::admin(client), Bar(progress::bytes(0, "importing")));
+    let admin = online::admin(client);
+    let bar = Bar(progress::bytes(0, "importing"));
     let imported = Box::pin(import::run(&admin, channel.clone(), source, generation, choices, &bar)).await;
+
     // The error of a request speaks only of that request. An import creates its channel before any other change.
     if let Err(OperationError::Request(cause)) = &imported
         && (cause.refusal().is_none() || !is_missing(client, &channel).await)
@@ -93,6 +96,7 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         let state = format!("channel `{channel}` may exist with some or all records");
         return Err(CliError::Incomplete { state, cause: cause.to_string() });
     }
+
     let channel = imported?;
     let is_partial = !channel.positions.failed_groups.is_empty();
     let error = is_partial.then(|| CliError::PartlyImported { channel: channel.channel.clone() });
@@ -133,6 +137,7 @@ impl Answer for Imported {
             records => format!("\nomitted: {records} records of aborted or unfinished transactions"),
         };
         let warnings: String = warnings.iter().flat_map(|text| ["\nwarning: ", text.as_str()]).collect();
+
         format!(
             "{}\nimported into channel {channel}, and verified by chain on all replicas; also {cursors} cursors, \
              {consumer_groups} consumer groups and {} share groups{failed}{skipped}{aborted}{warnings}",

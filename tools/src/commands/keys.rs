@@ -69,7 +69,8 @@ pub(crate) enum Keys {
 }
 
 pub(crate) async fn run(command: Keys, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let (client, bar) = (|| online::reach(profile, Timeouts::Copy), || Bar(progress::steps(0, "channels")));
+    let client = || online::reach(profile, Timeouts::Copy);
+    let bar = || Bar(progress::steps(0, "channels"));
     let changed = match command {
         Keys::Generate { file } => return generate(file.as_deref(), output),
         Keys::Status => return status(&client().await?, output).await,
@@ -77,6 +78,7 @@ pub(crate) async fn run(command: Keys, profile: Option<&Path>, output: &Output) 
         Keys::Enable { key } => keys::enable(&online::admin(&client().await?), key, &bar()).await?,
         Keys::Rotate { to } => keys::rotate(&online::admin(&client().await?), to, &bar()).await?,
     };
+
     let mut lines = vec![headline(&changed)];
     let plain: Vec<_> = changed.plain_channels.iter().map(|channel| &channel.name).collect();
     if !plain.is_empty() {
@@ -85,6 +87,7 @@ pub(crate) async fn run(command: Keys, profile: Option<&Path>, output: &Output) 
             plain.len()
         ));
     }
+
     lines.push("keep a copy of that key outside of the cluster: no backup contains it".to_owned());
     output.show(&lines.join("\n"), &json!({ "current": changed.current, "plain_channels": plain }));
     Ok(())
@@ -92,7 +95,8 @@ pub(crate) async fn run(command: Keys, profile: Option<&Path>, output: &Output) 
 
 fn generate(file: Option<&Path>, output: &Output) -> Result<()> {
     if let Some(file) = file {
-        let (id, file) = (master_keys::add_to(file)?, file.display().to_string());
+        let id = master_keys::add_to(file)?;
+        let file = file.display().to_string();
         let text = format!("added master key {id} to {file}; keep a copy outside of the cluster");
         output.show(&text, &json!({ "id": id, "file": file }));
     } else {
@@ -123,10 +127,12 @@ async fn retire(id: MasterKeyId, consent: Consent, client: &Client, output: &Out
     let Some(key) = status.keys.iter().find(|key| key.id == id) else {
         return Err(CliError::NoMasterKey { id, known: listed(status.keys.iter().map(|key| key.id)) });
     };
+
     // A channel that needs the key now could be deleted before the request, and would be missing from the list.
     if status.current == Some(id) || key.channels > 0 {
         return Err(CliError::MasterKeyInUse { id, channels: key.channels });
     }
+
     let sees_archive = keys::sees_archive(&online::admin(client), &status).await?;
     if !sees_archive {
         warn(WITHOUT_ARCHIVE);
@@ -138,10 +144,12 @@ async fn retire(id: MasterKeyId, consent: Consent, client: &Client, output: &Out
         ];
         confirm::ask(client, format!("Retire master key {id}"), facts).await?;
     }
+
     progress::during("checking the nodes and the archive", keys::retire(&online::admin(client), id)).await?;
     // If the archive lacked new key files, a channel that was deleted meanwhile never got them, and the others have them now.
     let after = read(client).await?;
     check_known(&after)?;
+
     let key = after.keys.iter().find(|key| key.id == id).unwrap_or(key);
     let deleted = deleted(key);
     let backups = if sees_archive { listed(&key.backups) } else { "unknown".to_owned() };
@@ -150,6 +158,7 @@ async fn retire(id: MasterKeyId, consent: Consent, client: &Client, output: &Out
          backups with such channels: {backups}\n\
          next: remove the key from all nodes; to erase these channels, destroy every copy of it"
     );
+
     output.show(
         &text,
         &json!({
@@ -186,18 +195,22 @@ impl Answer for KeyStatus {
         let of_key = |key: &MasterKeyUse| {
             let other = if key.retired { "retired" } else { "-" };
             let state = if self.current == Some(key.id) { "current" } else { other };
-            let (loaded, needed) = (listed(&key.loaded_by), listed(&key.nodes));
+            let loaded = listed(&key.loaded_by);
+            let needed = listed(&key.nodes);
             row(&[&key.id, &state, &loaded, &needed, &key.channels])
         };
+
         if !self.keys.is_empty() {
             let head = ["master key", "state", "on nodes", "needed by nodes", "live channels"];
             lines.push(table(&head, self.keys.iter().map(of_key)));
         }
+
         for key in self.keys.iter().filter(|key| !key.deleted_channels.is_empty() || !key.backups.is_empty())
         {
             lines.push(format!("deleted channels that need {}: {}", key.id, deleted(key)));
             lines.push(format!("backups that need {}: {}", key.id, listed(&key.backups)));
         }
+
         let mut ranges = Vec::new();
         for channel in &self.plain_channels {
             ranges.extend(channel.partitions.iter().map(|range| {
@@ -205,10 +218,12 @@ impl Answer for KeyStatus {
                 row(&[&channel.name, &range.partition, &range.start, &end])
             }));
         }
+
         let more = ranges.split_off(ranges.len().min(RANGES_MAX)).len();
         if !ranges.is_empty() {
             lines.push(table(&["plain records of", "partition", "from", "before"], ranges));
         }
+
         lines.extend((more > 0).then(|| format!("and {more} more partitions: --json lists all")));
         if !self.plain_backups.is_empty() {
             lines.push(format!("backups with plain records: {}", listed(&self.plain_backups)));

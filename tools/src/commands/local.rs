@@ -31,6 +31,7 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
         let probed = progress::during("testing the archive", remote::probe(url, fastrand::u64(..))).await;
         probed.map_err(|source| CliError::StoreUnusable { source })?;
     }
+
     let Up { encrypt, nodes, base_port, groups, kafka_tls, archive, schema_registry, memory, .. } = up;
     let shape = Shape {
         encrypt,
@@ -43,6 +44,7 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
         memory,
         ..Shape::default()
     };
+
     let starting = local::start(&up.local.dir, shape, &server, up.local.server.wait_seconds);
     let brought = progress::during("waiting until all nodes are ready", starting).await?;
     if encrypt {
@@ -63,15 +65,20 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
 
 /// Prints the nodes of a running cluster. This command has started some of them.
 fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
-    let (mut rows, mut nodes, mut servers, mut console) = (Vec::new(), Vec::new(), Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut nodes = Vec::new();
+    let mut servers = Vec::new();
+    let mut console = None;
     for id in layout.nodes() {
         let process = layout.process(id);
         let pid = process.running()?.ok_or_else(|| process.ended())?.pid;
-        let (addresses, log) = (layout.addresses(id)?, process.log().display().to_string());
+        let addresses = layout.addresses(id)?;
+        let log = process.log().display().to_string();
         let [native, admin] = [addresses.native, addresses.admin].map(|address| address.to_string());
         let is_started = started.contains(&id);
         let state = if is_started { "started" } else { "was running" };
         let kafka = addresses.kafka.to_string();
+
         rows.push(row(&[&id, &pid, &state, &kafka, &native, &admin, &log]));
         servers.push(kafka.clone());
         console.get_or_insert_with(|| format!("http://{admin}/"));
@@ -79,8 +86,10 @@ fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
             "id": id, "pid": pid, "started": is_started, "kafka": kafka, "native": native, "admin": admin, "log": log
         }));
     }
+
     let warning = (nodes.len() == 2).then_some(TWO_NODES);
-    let (cluster, profile) = (layout.cluster_id(), layout.profile().display().to_string());
+    let cluster = layout.cluster_id();
+    let profile = layout.profile().display().to_string();
     let servers = servers.join(",");
     let text = format!(
         "cluster {cluster} is ready\n{}\nconsole: {}\nKafka clients: bootstrap.servers={servers}\n{}next: export TIDELOG_PROFILE={profile}",
@@ -88,6 +97,7 @@ fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
         or_dash(console.as_ref()),
         warning.map(|warning| format!("warning: {warning}\n")).unwrap_or_default(),
     );
+
     let dir = layout.dir().display().to_string();
     let json = json!({
         "dir": dir, "profile": profile, "cluster_id": cluster, "nodes": nodes,
@@ -125,10 +135,12 @@ pub(crate) async fn down(down: Down, output: &Output) -> Result<()> {
 pub(crate) async fn restart_node(restart: RestartNode, output: &Output) -> Result<()> {
     let server = server_program(&restart.local.server, Some(&restart.local.dir))?;
     let ending = if restart.kill { Ending::Kill } else { Ending::Graceful };
-    let (dir, node) = (restart.local.dir, restart.node);
+    let dir = restart.local.dir;
+    let node = restart.node;
     if !restart.force {
         check_others_suffice(&dir, node).await?;
     }
+
     let (until, state) =
         if restart.no_wait { (Until::Answering, "running") } else { (Until::Ready, "ready") };
     let restarting =
@@ -136,8 +148,10 @@ pub(crate) async fn restart_node(restart: RestartNode, output: &Output) -> Resul
     let stopped = progress::during("waiting until the node is ready again", restarting).await?;
     let process = Layout::existing(&dir)?.process(node);
     let running = process.running()?.ok_or_else(|| process.ended())?;
+
     // The outcome is that of the old process.
-    let (outcome, pid) = (outcome(stopped), running.pid);
+    let outcome = outcome(stopped);
+    let pid = running.pid;
     let text = format!("node {node}: {}, now {state} as process {pid}", outcome.replace('_', " "));
     output.show(&text, &json!({ "id": node, "outcome": outcome, "pid": pid }));
     Ok(())
@@ -152,6 +166,7 @@ async fn check_others_suffice(dir: &Path, node: u64) -> Result<()> {
         // The node is down, so the start takes nothing away from the cluster.
         return Ok(());
     }
+
     let client = online::connect(Some(&layout.profile()), Timeouts::Look)?;
     match copies::suffice(&client, Some(&layout), NodeId(node), Change::Restart).await {
         Err(CliError::Client(ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => Ok(()),

@@ -50,7 +50,8 @@ pub(crate) async fn run(command: Mirror, client: &Client, output: &Output) -> Re
 }
 
 async fn plan(definition: Definition, client: &Client, output: &Output) -> Result<()> {
-    let (spec, name) = (definition.spec(), definition.name);
+    let spec = definition.spec();
+    let name = definition.name;
     let plan = progress::during(
         "asking the source",
         client.admin().plan_mirror(name.clone(), spec, definition.adopt),
@@ -62,7 +63,8 @@ async fn plan(definition: Definition, client: &Client, output: &Output) -> Resul
 }
 
 async fn create(definition: Definition, client: &Client, output: &Output) -> Result<()> {
-    let (spec, name) = (definition.spec(), definition.name);
+    let spec = definition.spec();
+    let name = definition.name;
     let done = progress::during(
         "asking the source",
         client.admin().create_mirror(name.clone(), spec, definition.adopt),
@@ -89,10 +91,12 @@ async fn status(asked: Status, client: &Client, output: &Output) -> Result<()> {
             Err(error) => return Err(error),
         }
     }
+
     let all = ask(asked.partitions).await?;
     let json = if asked.name.is_some() { json!(all.first()) } else { json!({ "mirrors": all }) };
     let texts: Vec<String> = all.iter().map(text::status).collect();
     output.show(&if all.is_empty() { "no mirrors".to_owned() } else { texts.join("\n\n") }, &json);
+
     let is_in_doubt = |one: &MirrorStatus| match asked.wait {
         Some(_) => begun.get().is_none_or(|time| !has_all_of(one, *time)),
         None => is_unknown(one.lag),
@@ -144,11 +148,13 @@ async fn recopy(
             show_change(output, &name, "has no halted or unproven channel", &[]);
             return Ok(());
         }
+
         let loss = "all records that the source does not have".to_owned();
         let facts = vec![("deletes", Some(text::list(&topics))), ("loses", Some(loss))];
         confirm::ask(client, format!("Delete these channels of mirror {name}, and copy them again"), facts)
             .await?;
     }
+
     let (channels, kept) = client.admin().recopy(name.clone(), topics, accept_loss).await?;
     let what = if channels.is_empty() { "has nothing to copy again" } else { "copies these channels again" };
     let mut lines = vec![text::change(&name, what, &channels)];
@@ -166,6 +172,7 @@ async fn delete(name: String, consent: Consent, client: &Client, output: &Output
         confirm::ask(client, format!("Delete mirror {name}"), vec![("state", state), ("ends", Some(ends))])
             .await?;
     }
+
     let channels = client.admin().change_mirror(MirrorRequest::Delete { name: name.clone() }).await?;
     let what = match (found, channels.is_empty()) {
         (_, false) => "is deleted; these channels stay read-only",
@@ -222,7 +229,8 @@ fn result_of_job(name: String, outcome: JobOutcome) -> Result<()> {
 }
 
 async fn promote(selection: Selection, seconds: u64, client: &Client, output: &Output) -> Result<()> {
-    let (Selection { name, topics }, admin) = (selection, online::admin(client));
+    let Selection { name, topics } = selection;
+    let admin = online::admin(client);
     let promoted = mirror::promote(&admin, &name, &topics, Duration::from_secs(seconds));
     let promoted = progress::during("checking that nothing is left behind", promoted).await?;
     match promoted {
@@ -240,7 +248,8 @@ async fn promote(selection: Selection, seconds: u64, client: &Client, output: &O
 }
 
 async fn failover(asked: Failover, client: &Client, output: &Output) -> Result<()> {
-    let (Selection { name, topics }, admin) = (asked.selection, online::admin(client));
+    let Selection { name, topics } = asked.selection;
+    let admin = online::admin(client);
     let done = mirror::failover(&admin, &name, &topics, asked.gap, asked.accept_loss);
     let status = progress::during("asking the leaders", done).await?;
     output.show(

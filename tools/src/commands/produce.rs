@@ -97,25 +97,30 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         let is_copy = produce.input.format == Format::Json;
         refuse_if(is_copy && produce.shape.tombstones, "--format json takes no --tombstones")?;
         refuse_if(!is_copy && produce.shape.repartition, "--repartition needs --format json")?;
+
         let lines = produce.input.open()?;
         online::wait_for_answer(client, profile).await?;
         if is_copy {
             warn_of_new_timestamps(client, &produce.channel).await?;
         }
+
         let mut chunks = read_ahead(lines, produce.shape.batch_records)?;
         if let Some(sent) =
             produce.condition.send(client, &produce.channel, &produce.shape, &mut chunks).await?
         {
             return Ok(sent);
         }
+
         let counted = |records| bar.set_position(records);
         send(client, &produce.channel, Shape { is_copy, ..produce.shape.clone() }, chunks, counted).await
     };
+
     let Sent { mut summary, failure } = Box::pin(sent).await.unwrap_or_else(|failure| Sent {
         summary: Summary { seconds: started.elapsed().as_secs_f64(), ..Summary::default() },
         failure: Some(failure),
     });
     bar.finish_and_clear();
+
     let outcome = if summary.has_unknown { Outcome::Unknown } else { Outcome::NotCommitted };
     summary.failure = failure.as_ref().map(|error| Failure::new(error, outcome));
     output.print(&summary);
@@ -175,6 +180,7 @@ pub(crate) async fn send(
             undelivered = &mut collecting => undelivered,
         })
     };
+
     let (failure, answered) = match interrupted_or(sending).await {
         Ok(failure) => (failure, true),
         Err(interrupted) => {
@@ -183,6 +189,7 @@ pub(crate) async fn send(
             (Some(interrupted), answered)
         }
     };
+
     drop(collecting);
     summary.has_unknown |= !answered;
     summary.retries = producer.summary().retries();
@@ -230,6 +237,7 @@ fn shaped(mut record: NewRecord, shape: &Shape) -> NewRecord {
         let line = record.value.take();
         record.key = record.key.or(line);
     }
+
     record.partition = shape.partition.or(record.partition.filter(|_| !shape.repartition));
     record.headers.extend_from_slice(&shape.headers);
     match shape.delay {
@@ -267,6 +275,7 @@ fn bar_for(file: Option<&Path>) -> ProgressBar {
     if file.is_none() && io::stdin().is_terminal() {
         return ProgressBar::hidden();
     }
+
     let shape = "{spinner} {human_pos} records acknowledged, {per_sec} {elapsed}";
     progress::styled(ProgressBar::no_length(), shape)
 }

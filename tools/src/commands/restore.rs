@@ -61,12 +61,15 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let Restore { place, backup, channels, generation, new_name, until, lost_at, scratch, undo_removals } =
         restore;
     let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
-    let (admin, options) = (online::admin(client), Options { backup, wanted, until, lost_at, undo_removals });
+    let admin = online::admin(client);
+    let options = Options { backup, wanted, until, lost_at, undo_removals };
     restore::check(&admin, &options).await?;
+
     let (archive, own) = place.open(client).await?;
     let dir = scratch.unwrap_or_else(std::env::temp_dir);
     let scratch = Scratch { storage: Arc::new(OsStorage), dir, next_number: fastrand::u64(..).into() };
     let bar = Arc::new(Bar(progress::steps(0, "restoring segments")));
+
     // The error of a request speaks only of that request.
     let mut restored = match restore::run(&admin, &archive, own, options, scratch, bar).await {
         Err(OperationError::Request(cause)) => {
@@ -75,6 +78,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
         }
         restored => restored?,
     };
+
     for line in &mut restored.missing {
         *line = as_cause(line);
     }
@@ -85,7 +89,8 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
 impl Answer for Restored {
     fn text(&self) -> String {
         let rows = self.partitions.iter().map(|log| {
-            let ([start, end], compared) = (log.offsets, log.compared.len());
+            let [start, end] = log.offsets;
+            let compared = log.compared.len();
             let time = log.covered.time_ms.map_or_else(|| "unknown".to_owned(), times::rfc3339);
             row(&[
                 &log.channel,
@@ -100,6 +105,7 @@ impl Answer for Restored {
                 &log.lost,
             ])
         });
+
         let head = [
             "channel",
             "partition",
@@ -112,6 +118,7 @@ impl Answer for Restored {
             "removed by retention",
             "lost",
         ];
+
         let point =
             self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
         let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
@@ -121,6 +128,7 @@ impl Answer for Restored {
                 times::rfc3339(time)
             ));
         }
+
         lines.extend(self.paused_mirrors.iter().map(|name| {
             format!("mirror {name} is paused: give the nodes {name}.properties, and run `tidelog mirror resume {name}`")
         }));
@@ -130,6 +138,7 @@ impl Answer for Restored {
             format!("left out: {what}, as far as somebody has removed that since an earlier restore")
         }));
         lines.extend(self.missing.iter().map(|what| format!("missing: {}", printable(what))));
+
         if let Some(Transactions { ended: Ended { committed, aborted }, may_be_torn }) = &self.transactions {
             lines.push(format!("open transactions, by partition: {committed} committed, {aborted} aborted"));
             lines.push(
@@ -139,13 +148,15 @@ impl Answer for Restored {
                     }),
             );
         }
+
         lines.extend(self.may_lack_dead_letters.map(|why| format!("DEAD LETTERS MAY BE MISSING: {why}")));
         lines
             .extend(self.may_lack_results.map(|why| format!("READERS MAY BE AHEAD OF THEIR RESULTS: {why}")));
         lines.extend(self.positions.queues.queue_notes.iter().map(|note| format!("note: {note}")));
+
         let share_groups = self.positions.queues.share_groups;
-        let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) =
-            (&self.positions, &self.access);
+        let Positioned { cursors, consumer_groups, .. } = &self.positions;
+        let RestoredAccess { users, rules, .. } = &self.access;
         let verdict =
             if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };
         lines.push(format!(
@@ -154,6 +165,7 @@ impl Answer for Restored {
         if self.access.quotas > 0 {
             lines.push(format!("{} quotas are in effect again", self.access.quotas));
         }
+
         if self.access.revocations > 0 {
             lines.push(format!("{} certificates are revoked again", self.access.revocations));
         }

@@ -42,6 +42,7 @@ pub(crate) async fn run(with_groups: bool, profile: Option<&Path>, output: &Outp
         let channels = channel_views(client, &metadata.channels, &answers).await;
         Ok((metadata, name.unwrap_or_default(), answers, channels))
     };
+
     let (health, (metadata, cluster_name, answers, channels)) =
         health::beside(client, output, Box::pin(collecting)).await?;
     let status = Status {
@@ -99,6 +100,7 @@ fn removed(answers: &Answers) -> Vec<RemovedInfo> {
         *records = records.saturating_add(info.records);
         *bytes = bytes.saturating_add(info.bytes);
     }
+
     let info =
         |(setting, (records, bytes)): (&str, _)| RemovedInfo { setting: setting.to_owned(), records, bytes };
     sums.into_iter().map(info).collect()
@@ -130,6 +132,7 @@ fn group_view(id: GroupId, replicas: &[(NodeId, &GroupInfo)]) -> Option<GroupVie
             (*node, GroupReplica { node: *node, replica_id: group.replica, role, match_index })
         })
         .collect();
+
     for peer in leader.iter().flat_map(|(_, group)| &group.peers) {
         let unreachable = GroupReplica {
             node: peer.node,
@@ -141,6 +144,7 @@ fn group_view(id: GroupId, replicas: &[(NodeId, &GroupInfo)]) -> Option<GroupVie
         let known = Some(peer.match_index).filter(|index| *index > RaftIndex::ZERO);
         members.entry(peer.node).or_insert(unreachable).match_index = known;
     }
+
     Some(GroupView {
         id,
         leader: leader.map(|(node, _)| *node),
@@ -161,6 +165,7 @@ async fn channel_views(client: &Client, channels: &[ChannelInfo], answers: &Answ
             logs.entry(info.log).or_default().insert(*node, info);
         }
     }
+
     let partitions: Vec<_> = channels.iter().flat_map(|channel| &channel.partitions).collect();
     let mut reported = Vec::new();
     for partition in &partitions {
@@ -172,6 +177,7 @@ async fn channel_views(client: &Client, channels: &[ChannelInfo], answers: &Answ
         };
         reported.push((partition.log, logs.get(&partition.log).into_iter().flatten().map(replica).collect()));
     }
+
     let compared = replicas::compare(&online::admin(client), reported, CHAIN_LIMITS, &()).await;
     let mut views = partitions.into_iter().zip(compared).map(|(partition, compared)| {
         let found = logs.remove(&partition.log).unwrap_or_default();

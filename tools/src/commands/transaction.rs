@@ -68,7 +68,8 @@ pub(crate) async fn run(command: Transaction, client: &Client, output: &Output) 
             abort(client, &id, number, consent, output).await
         }
         Transaction::Abort { id: None, channel, partition, producer, consent, .. } => {
-            let (channel, partition) = (channel.unwrap_or_default(), partition.unwrap_or_default());
+            let channel = channel.unwrap_or_default();
+            let partition = partition.unwrap_or_default();
             abort_copied(
                 client,
                 channel,
@@ -83,11 +84,13 @@ pub(crate) async fn run(command: Transaction, client: &Client, output: &Output) 
 }
 
 async fn list(client: &Client, all: bool, output: &Output) -> Result<()> {
-    let (mut ids, copied) =
-        (client.admin().transactions(all).await?, client.admin().copied_transactions().await?);
+    let mut ids = client.admin().transactions(all).await?;
+    let copied = client.admin().copied_transactions().await?;
     ids.sort_by_key(|one| (one.opened.is_none(), one.opened));
+
     let rows = ids.iter().map(|one| {
-        let (number, open) = (or_dash(one.number), or_dash(one.opened.map(age)));
+        let number = or_dash(one.number);
+        let open = or_dash(one.opened.map(age));
         row(&[
             &one.id,
             &one.status.name(),
@@ -98,6 +101,7 @@ async fn list(client: &Client, all: bool, output: &Output) -> Result<()> {
             &one.producer.epoch,
         ])
     });
+
     let mut text = table(&["id", "state", "number", "open for", "timeout", "producer", "epoch"], rows);
     let names = if copied.is_empty() { BTreeMap::new() } else { channel_names(client).await? };
     let copied: Vec<_> =
@@ -112,6 +116,7 @@ async fn list(client: &Client, all: bool, output: &Output) -> Result<()> {
             table(&["channel", "partition", "producer", "first offset"], rows)
         );
     }
+
     let copied: Vec<Value> =
         copied.iter().map(|(name, open)| with(open_view(open), "channel", name.as_str())).collect();
     output
@@ -132,6 +137,7 @@ async fn describe(client: &Client, id: &str, output: &Output) -> Result<()> {
         producer.epoch,
         timeout(&summary)
     ))];
+
     if let Some((number, opened)) = summary.number.zip(summary.opened) {
         parts.push(format!("transaction {number} was opened {} ago", age(opened)));
     }
@@ -144,6 +150,7 @@ async fn describe(client: &Client, id: &str, output: &Output) -> Result<()> {
     if !consumer_groups.is_empty() {
         parts.push(table(&["consumer group"], consumer_groups.iter().map(|name| row(&[name]))));
     }
+
     let partitions: Vec<Value> =
         partitions.iter().map(|(name, number)| json!({ "channel": name, "partition": number })).collect();
     let json = with(with(view(&summary), "partitions", partitions), "consumer_groups", consumer_groups);
@@ -165,6 +172,7 @@ async fn abort(
             format!("`{}` has no open transaction: its state is {}", printable(id), summary.status.name());
         return Err(CliError::NothingOpen { found });
     };
+
     if consent.is_needed() {
         let size = format!(
             "its records in {} partitions, and its offsets of {} groups",
@@ -174,6 +182,7 @@ async fn abort(
         let facts = vec![("deletes", (current == Some(number)).then_some(size))];
         confirm::ask(client, format!("Abort transaction {number} of {id}"), facts).await?;
     }
+
     client.admin().abort_transaction(id, number).await?;
     let text = format!("aborted transaction {number} of {}", printable(id));
     output.show(&text, &json!({ "id": id, "number": number }));
@@ -188,8 +197,8 @@ async fn abort_copied(
     consent: Consent,
     output: &Output,
 ) -> Result<()> {
-    let (log, place) =
-        (client.log(&channel, partition).await?, format!("channel {channel}, partition {partition}"));
+    let log = client.log(&channel, partition).await?;
+    let place = format!("channel {channel}, partition {partition}");
     // The abort of a missing one succeeds, so that the client can repeat it.
     if !client
         .admin()
@@ -202,10 +211,12 @@ async fn abort_copied(
             found: format!("{place} has no copied transaction of producer {producer}"),
         });
     }
+
     if consent.is_needed() {
         let facts = vec![("deletes", Some(format!("its records in {place}")))];
         confirm::ask(client, format!("Abort the copied transaction of producer {producer}"), facts).await?;
     }
+
     client.admin().abort_copied_transaction(&channel, log, producer).await?;
     let json = json!({ "channel": channel, "partition": partition, "producer": producer.0 });
     output.show(&format!("{place}: aborted the copied transaction of producer {producer}"), &json);
@@ -227,6 +238,7 @@ pub(super) async fn held(client: &Client, channel: &str) -> Result<(String, Vec<
         };
         row(&[&open.log.partition, &open.last_stable_offset, &open.high_watermark, &age(open.since), &holder])
     });
+
     let head = ["partition", "last stable offset", "high watermark", "open for", "held by"];
     let text = if held.is_empty() { String::new() } else { format!("\n\n{}", table(&head, rows)) };
     Ok((text, held.iter().map(open_view).collect()))

@@ -82,13 +82,15 @@ pub(super) async fn probe<'a>(profile: &Profile, health: &'a Health) -> Vec<Prob
 
 async fn probe_node<'a>(profile: &Profile, info: &'a NodeInfo, is_cut_off: bool) -> Vec<Probe<'a>> {
     let native = resolve(&info.native).await.unwrap_or_default();
-    let (node, is_here) = (info.node, native.iter().any(|address| !is_remote(&address.to_string())));
+    let node = info.node;
+    let is_here = native.iter().any(|address| !is_remote(&address.to_string()));
     let kafka = info.kafka.iter().flat_map(|all| all.split(',')).map(|one| {
         let (name, address) = one.split_once('=').unwrap_or(("", one));
         (Listener::Kafka(name), address)
     });
     let admin = info.admin.trim_start_matches("https://");
     let all = [(Listener::Native, info.native.as_str()), (Listener::Admin, admin)].into_iter().chain(kafka);
+
     join_all(all.map(|(listener, address)| async move {
         let outcome = match listener {
             Listener::Native => match status(profile, node, address, Timeouts::Copy).await {
@@ -117,6 +119,7 @@ async fn connect(address: &str, is_here: bool) -> Outcome {
     };
     let mut why = format!("no answer within {} s", WAIT_MAX.as_secs());
     let tried = join_all(found.into_iter().map(|one| timeout(WAIT_MAX, TcpStream::connect(one)))).await;
+
     for connected in tried.into_iter().flatten() {
         match connected {
             Ok(_) => return Outcome::Answers,
@@ -165,6 +168,7 @@ pub(super) fn check(probes: &[Probe<'_>], health: &Health, report: &mut Report) 
             )),
         }
     }
+
     for absent in health.nodes.iter().filter(|one| probes.iter().all(|probe| probe.node != one.info.node)) {
         report.skip(format!("the addresses of node {}, which does not take part", absent.info.node));
     }
@@ -178,9 +182,12 @@ mod tests {
 
     #[test]
     fn a_silent_address_is_a_finding_only_if_it_is_meant_for_this_machine() {
-        let (plain, outside, admin) = (Listener::Kafka(""), Listener::Kafka("outside"), Listener::Admin);
+        let plain = Listener::Kafka("");
+        let outside = Listener::Kafka("outside");
+        let admin = Listener::Admin;
         let probe =
             |listener, is_here, outcome| Probe { node: NodeId(0), is_here, listener, address: "", outcome };
+
         for (story, silent, answering, is_here, expected) in [
             ("one firewall is closed", outside, outside, false, true),
             ("no Kafka client can connect", plain, admin, false, true),

@@ -79,12 +79,14 @@ impl Contents {
         let events = client.admin().events(newest).await.map_err(|error| error.to_string());
         self.add("events.json", events.and_then(|page| json(&page).map_err(|error| error.to_string())));
         self.add("members.txt", client.admin().cluster().await.map(|members| format!("{members:#?}")));
+
         for NodeHealth { info, presence, .. } in &health.nodes {
             let node = info.node;
             if matches!(presence, Presence::Down { .. }) {
                 self.missing.push(format!("node-{node}: status and metrics: the node is down"));
                 continue;
             }
+
             let status = client.admin().node_status(node, false).await;
             self.add(&format!("node-{node}/status.txt"), status.map(|status| format!("{status:#?}")));
             // An address on loopback may lead to another node than the one that has reported it.
@@ -108,21 +110,27 @@ impl Contents {
             (None, Some(_)) => self.missing.push(format!("{name}: tidelogd has not accepted it")),
             (None, None) => self.missing.push(format!("{name}: give --config")),
         }
+
         let name = format!("{folder}/log.txt");
         match &start.local {
             Some((layout, node)) => self.add(&name, files::tail(&layout.process(*node).log(), TAIL_BYTES)),
             None => self.missing.push(format!("{name}: add what the node has written to standard error")),
         }
+
         let Some(dir) = start.data_dir(settings.as_ref()) else { return };
         for path in directory::recovery_reports(&dir) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             self.add(&format!("{folder}/recovery/{name}"), files::tail(&path, TAIL_BYTES));
         }
+
         // The report has the error of a volume that cannot be found.
         let volume = raft_volume::find(&OsStorage, &dir).unwrap_or_default();
         let on_volume = volume.as_deref().map(machine::listing).unwrap_or_default();
         let lines = machine::listing(&dir).into_iter().chain(on_volume).map(|(path, facts)| {
-            let (mode, user, bytes, changed) = (facts.mode(), facts.uid(), facts.len(), facts.mtime());
+            let mode = facts.mode();
+            let user = facts.uid();
+            let bytes = facts.len();
+            let changed = facts.mtime();
             format!(
                 "{mode:o} {user} {bytes} {changed} {}\n",
                 path.strip_prefix(&dir).unwrap_or(&path).display()
@@ -143,12 +151,14 @@ impl Contents {
             system.release().to_string_lossy(),
             system.machine().to_string_lossy()
         );
+
         let own = [
             ("doctor.txt", report.text()),
             ("versions.txt", versions),
             ("missing.txt", self.missing.join("\n")),
         ];
         self.texts.extend(own.map(|(name, text)| (name.to_owned(), text)));
+
         let file = files::create_private(path)?;
         self.pack(file).map_err(files::failed(path, "write the bundle"))
     }
@@ -159,6 +169,7 @@ impl Contents {
         let redaction = Redaction::new(variables).map_err(io::Error::other)?;
         let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
         let bar = progress::steps(self.texts.len(), "packing");
+
         for (name, text) in &self.texts {
             let text = redaction.apply(text);
             let mut header = tar::Header::new_gnu();
@@ -168,6 +179,7 @@ impl Contents {
             archive.append_data(&mut header, format!("{FOLDER}/{name}"), text.as_bytes())?;
             bar.inc(1);
         }
+
         bar.finish_and_clear();
         archive.into_inner()?.finish()?.sync_all()
     }

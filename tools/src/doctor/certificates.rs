@@ -37,7 +37,8 @@ impl PemPaths {
             Some(Self { ca: keys.path("tls.ca")?, cert: keys.path("tls.cert")?, key: keys.path("tls.key")? })
         };
         let own = |name: String| data_dir.join("tls").join(name);
-        let (cert, key) = (own(format!("node-{node}.pem")), own(format!("node-{node}.key")));
+        let cert = own(format!("node-{node}.pem"));
+        let key = own(format!("node-{node}.key"));
         let own = Some(Self { ca: own("ca.pem".to_owned()), cert, key }).filter(|own| files::exists(&own.ca));
         settings.and_then(configured).or(own)
     }
@@ -50,7 +51,9 @@ impl PemPaths {
     }
 
     pub(super) fn load(&self) -> Result<Credentials, String> {
-        let (ca, cert, key) = (read(&self.ca)?, read(&self.cert)?, read(&self.key)?);
+        let ca = read(&self.ca)?;
+        let cert = read(&self.cert)?;
+        let key = read(&self.key)?;
         Credentials::parse(&pem(&self.ca, &ca), &pem(&self.cert, &cert), &pem(&self.key, &key))
             .map_err(|error| error.to_string())
     }
@@ -105,7 +108,8 @@ fn renewing(command: Option<String>, cert: &Path) -> NextStep {
 
 /// A finding if a certificate has expired or does so soon. `expired` is its kind in the first case.
 fn expiry(what: &str, expires: Option<TimestampMs>, expired: Kind, next: NextStep) -> Option<Diagnosis> {
-    let (end, now) = (expires?, now());
+    let end = expires?;
+    let now = now();
     let evidence = format!("valid until {}, and this machine has {}", to_the_second(end), to_the_second(now));
     let found = match end.get().saturating_sub(now.get()) {
         ..=0 => Diagnosis::new(expired, Level::Unavailable, format!("{what} has expired"), next),
@@ -120,7 +124,8 @@ fn expiry(what: &str, expires: Option<TimestampMs>, expired: Kind, next: NextSte
 /// Checks the certificate of a profile.
 pub(super) fn check_client(profile: &Path, credentials: &Credentials, report: &mut Report) {
     let Some(paths) = PemPaths::of_profile(profile) else { return };
-    let (what, next) = ("the client certificate of the profile", paths.step(credentials.holder()));
+    let what = "the client certificate of the profile";
+    let next = paths.step(credentials.holder());
     if let Some(found) = expiry(what, credentials.expires(), Kind::BadCertificate, next) {
         report.add(found);
     }
@@ -130,12 +135,14 @@ pub(super) fn check_client(profile: &Path, credentials: &Credentials, report: &m
 /// Checks the certificate of `node`. Returns its cluster, if it can be used.
 pub(super) fn check_node(paths: &PemPaths, node: NodeId, report: &mut Report) -> Option<ClusterId> {
     report.checked.push("certificate");
-    let (holder, what) = (Holder::Node(node), format!("the certificate of node {node}"));
+    let holder = Holder::Node(node);
+    let what = format!("the certificate of node {node}");
     let loaded = paths.load().and_then(|found| match found.holder() {
         own if *own == holder => Ok(found),
         other => Err(format!("{} belongs to {other}", paths.cert.display())),
     });
     let next = paths.step(&holder);
+
     match loaded {
         Ok(credentials) => {
             if let Some(found) = expiry(&what, credentials.expires(), Kind::BadCertificate, next) {

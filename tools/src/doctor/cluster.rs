@@ -48,6 +48,7 @@ pub(super) async fn examine(path: &Path) -> Seen {
             return Seen { report, answered: None, layout: None };
         }
     };
+
     certificates::check_client(path, &profile.credentials, &mut report);
     let layout = path.parent().and_then(|dir| Layout::load(dir).ok()?);
     let layout = layout.filter(|layout| layout.cluster_id() == profile.cluster.to_string());
@@ -73,6 +74,7 @@ pub(super) async fn examine_with(
         (None, Err(NoVerdict::Refusal(_))) => Steps::Unknown,
         (None, _) => Supervised::of(profile, health).await.map_or(Steps::Unknown, Steps::Supervised),
     };
+
     match &answered {
         Ok((client, health)) => {
             add_verdict(health, path, &steps, &mut report);
@@ -150,19 +152,22 @@ fn no_answer(error: &str, profile: &Profile, has_steps: bool, report: &Report) -
 
 fn add_verdict(health: &Health, profile: Option<&Path>, steps: &Steps<'_>, report: &mut Report) {
     report.checked.push("verdict of the nodes");
-    (report.loss_budget, report.time) = (Some(health.loss_budget), health.time);
+    report.loss_budget = Some(health.loss_budget);
+    report.time = health.time;
     if !health.current {
         report.notes.push(format!(
             "node {} has judged without a majority, so newer channels may be missing",
             health.node
         ));
     }
+
     let is_absence = |kind| matches!(kind, FindingKind::NodeDown | FindingKind::NodeSilent);
     // Nodes come first, because a node that returns ends other findings without a loss.
     let (absent, others): (Vec<_>, Vec<_>) =
         health.findings.iter().cloned().partition(|one| is_absence(one.kind));
     let is_new = |node| absent.iter().all(|finding| !finding.nodes.contains(&node));
     steps.diagnoses(is_new).into_iter().for_each(|found| report.add(found));
+
     for mut finding in absent.into_iter().chain(others) {
         if let NextStep::Run { command, effect } = &finding.next {
             finding.next = match profile {
@@ -191,10 +196,12 @@ async fn check_replicas(client: &Client, profile: Option<&Path>, report: &mut Re
             return report.add(directory::failed("whether replicas are equal", error.to_string(), task));
         }
     };
+
     match compared.not_compared() {
         0 => report.checked.push("equal chains of all replicas"),
         count => report.skip(format!("the chains of {count} replicas that do not answer or lack their log")),
     }
+
     let differences = compared.differences();
     if !differences.is_empty() {
         let next = shell::person(

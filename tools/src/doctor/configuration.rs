@@ -103,6 +103,7 @@ impl Start {
         if self.config.is_none() && self.flags.is_empty() {
             return Err(Unknown::NotGiven);
         }
+
         let named = self.local.as_ref().and_then(|(layout, _)| layout.server().map(Path::to_owned));
         let beside = || local::server_beside().ok().filter(|program| files::exists(program));
         let program = named.or_else(beside).unwrap_or_else(|| "tidelogd".into());
@@ -116,9 +117,11 @@ impl Start {
             let own = all.filter(|(name, _)| name.starts_with("TIDELOG_"));
             command.envs(own.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\'']))));
         }
+
         for (flag, path) in [("--config", &self.config), ("--data-dir", &self.data_dir)] {
             command.args(path.iter().flat_map(|path| [flag.as_ref(), path.as_os_str()]));
         }
+
         let failed = |why: String| Unknown::NoServer(format!("cannot run {}: {why}", program.display()));
         let output = command
             .arg(CHECK)
@@ -127,6 +130,7 @@ impl Start {
             .output();
         let output = output.map_err(|error| failed(error.to_string()))?;
         let error = String::from_utf8_lossy(&output.stderr);
+
         match output.status.code() {
             Some(0) => Settings::parse(&String::from_utf8_lossy(&output.stdout)).map_err(failed),
             Some(2) => {
@@ -222,6 +226,7 @@ impl Settings {
         let host: Option<IpAddr> = self.text("host").and_then(|host| host.parse().ok());
         let mut addresses = Vec::new();
         let listeners = self.0.get("listen").and_then(Value::as_table).into_iter().flat_map(Table::keys);
+
         for key in listeners.map(|name| format!("listen.{name}")) {
             let (transport, place) = match key.as_str() {
                 "listen.native" => (Transport::Udp, Some(0)),
@@ -233,6 +238,7 @@ impl Settings {
             let address = own.or_else(|| Some(SocketAddr::new(host?, derived(place?)?)));
             addresses.extend(address.map(|address| (key, transport, address)));
         }
+
         for listener in self.text("kafka.listen").into_iter().flat_map(|all| all.split(',')) {
             let Some(Ok(own)) = listener.rsplit('=').next().map(str::parse::<SocketAddr>) else { continue };
             let port = if own.port() == 0 { derived(2).unwrap_or(0) } else { own.port() };

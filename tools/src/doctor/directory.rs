@@ -84,12 +84,14 @@ pub(super) fn check_replicas(
             return None;
         }
     };
+
     report.checked.extend(["raft log", "votes", "checkpoints"]);
     let lost: Vec<_> = survey.replicas.iter().filter(|(_, replica)| !replica.is_intact).collect();
     if lost.is_empty() {
         report.notes.extend(survey.damage.iter().cloned());
         return Some(survey);
     }
+
     let only: Vec<_> = lost.iter().filter(|(_, replica)| replica.is_only_voter).collect();
     let is_single = survey.replicas.values().all(|replica| !replica.has_others);
     let (level, risk, next) = if only.is_empty() {
@@ -101,6 +103,7 @@ pub(super) fn check_replicas(
         let effect = "It keeps the files of these groups. Then follow docs/operations/lost-quorum.md.";
         (Level::DataLost, risk, if is_single { recovery_alone(dir, start, "") } else { start.step(effect) })
     };
+
     let groups = lost.iter().map(|(group, replica)| {
         let only = if replica.is_only_voter { ", and is its only voter" } else { "" };
         format!("group {group}: the replica has lost entries, votes or its checkpoints{only}")
@@ -113,7 +116,8 @@ pub(super) fn check_replicas(
 
 /// The recovery of the only node of a cluster. `first` is a command that ends with `&&`, or empty.
 pub(super) fn recovery_alone(dir: &Path, start: &Start, first: &str) -> tidelog_messages::protocol::NextStep {
-    let (sudo, tidelog) = (start.sudo(), shell::tidelog());
+    let sudo = start.sudo();
+    let tidelog = shell::tidelog();
     let recover =
         format!("{first}{sudo}{tidelog} cluster recover --data-dir {} --accept-loss", shell::path(dir));
     match start.command() {
@@ -140,6 +144,7 @@ pub(crate) fn uncovered(dir: &Path) -> Result<Uncovered, String> {
     if listing(&raft_log).iter().all(|(_, facts)| facts.is_dir()) {
         return Err(format!("{} has no files", raft_log.display()));
     }
+
     with_raft_log(dir, volume, |copy, original| {
         let found =
             survey::uncovered(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))?;
@@ -197,6 +202,7 @@ fn copy_parts(parts: &[(&Path, &str)], copy: &Path) -> Result<(), String> {
     for (dir, name) in parts {
         found.extend(listing(&dir.join(name)).into_iter().map(|(path, facts)| (*dir, path, facts)));
     }
+
     let bar = progress::bytes(found.iter().map(|(_, _, facts)| facts.len()).sum(), "copying the raft log");
     let copied = found.iter().try_for_each(|(dir, path, facts)| {
         let to = copy.join(path.strip_prefix(dir).unwrap_or(Path::new("")));
@@ -221,6 +227,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
     report.checked.push("segments");
     note_dropped(&target, &mut verified.damage, report);
     note_tails(&target, &verified, survey, report);
+
     let line = |found: &Finding| {
         let name = found.log.and_then(|log| Some((survey?.channels.get(&log.generation)?, log.partition)));
         let name = name.map(|(channel, partition)| format!("{channel}/{partition}: ")).unwrap_or_default();
@@ -233,6 +240,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
         replica.is_some_and(|replica| replica.has_others)
     };
     let (shared, only): (Vec<_>, Vec<_>) = records.into_iter().partition(has_copies);
+
     if !only.is_empty() {
         let next = shell::person(format!(
             "If you have a copy of this directory, run `tidelog segment repair {} --from COPY`, and again with \
@@ -240,6 +248,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
              start the node: it serves all other records.",
             shell::path(dir)
         ));
+
         let summary = "records are damaged, and no other replica is known";
         let found = Diagnosis::new(Kind::DamagedRecords, Level::DataLost, summary, next);
         report.add(
@@ -248,6 +257,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
                 .risking("These offsets are lost, unless you have a copy."),
         );
     }
+
     if !shared.is_empty() {
         let next = start.step(
             "`tidelog cluster compare --deep` then makes it fetch these records from the other replicas.",
@@ -257,6 +267,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
         let risk = "None while another replica has these offsets. The disk loses data: replace it soon.";
         report.add(found.because(shared.into_iter().map(line)).risking(risk));
     }
+
     let (of_logs, of_directory): (Vec<_>, Vec<_>) = others.into_iter().partition(|found| found.log.is_some());
     let repair = format!("{}{} segment repair --apply {}", start.sudo(), shell::tidelog(), shell::path(dir));
     let repair = shell::run(repair, "Rebuilds them from the frames. The old bytes go to quarantine.");
@@ -289,11 +300,13 @@ fn note_tails(target: &Target, verified: &Verified, survey: Option<&Survey>, rep
     };
     let (torn, unjudged): (Vec<_>, Vec<_>) = verified.not_judged.iter().partition(is_torn);
     let count = verified.torn.len() + torn.len();
+
     if count > 0 {
         report
             .notes
             .push(format!("{count} logs have a torn tail, which is no damage: the next start cuts it"));
     }
+
     let listed = unjudged.iter().take(5);
     report.not_checked.extend(listed.map(|log| format!("{}: {}", log.path.display(), log.what)));
     if let Some(more) = unjudged.len().checked_sub(5).filter(|more| *more > 0) {
@@ -320,6 +333,7 @@ fn note_quarantine(dir: &Path, report: &mut Report) {
     let pieces: Vec<_> = all.filter(|path| path.extension().is_some_and(|end| end == "piece")).collect();
     let is_kept =
         |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().contains("-kept-"));
+
     if !pieces.is_empty() {
         report.notes.push(format!(
             "{} has {} pieces, each with a note; {} of them may be the only copy of records, and stay until you delete them",
@@ -342,10 +356,13 @@ pub(super) fn check_recovery(dir: &Path, report: &mut Report) {
     let Some((summary, path)) = summary else {
         return report.skip("the last recovery report: the last start has written no summary");
     };
+
     report.checked.push("last recovery report");
     let count = |key| summary.get(key).and_then(Value::as_u64).unwrap_or(0);
-    let (damaged, unread, read_only) =
-        (count("damaged_offsets"), count("unread_offsets"), count("logs_read_only"));
+    let damaged = count("damaged_offsets");
+    let unread = count("unread_offsets");
+    let read_only = count("logs_read_only");
+
     if unread > 0 || read_only > 0 {
         let next =
             shell::person("Check the disk and the kernel's log. The next start reads these ranges again.");

@@ -73,6 +73,7 @@ impl<'a> Plan<'a> {
             if member.is_some_and(|member| matches!(member.presence, Presence::Up | Presence::CutOff)) {
                 continue;
             }
+
             let mut found = match layout.process(node).running() {
                 Ok(Some(process)) => running(layout, node, process.pid, process.is_paused()).await,
                 Ok(None) | Err(_) => {
@@ -82,6 +83,7 @@ impl<'a> Plan<'a> {
                     stopped(layout, node)
                 }
             };
+
             let has_left =
                 health.is_some_and(|health| health.current) && member.is_none() && !layout.is_joining(node);
             if has_left && !matches!(found.absence, Absence::DiskLost { .. }) {
@@ -138,6 +140,7 @@ impl<'a> Plan<'a> {
         } else {
             None
         };
+
         if let Some(step) = step {
             finding.next = step;
         }
@@ -176,12 +179,14 @@ impl<'a> Plan<'a> {
                 until: "the nodes with data directories are back; then run the doctor again".to_owned(),
             };
         }
+
         let Some(health) = self.health else {
             return shell::person(
                 "No node has its data directory. Mount the disks. If they are lost, create a new cluster, and fill it \
                  with `tidelog restore --lost-at TIME` from the archive, or with `tidelog import` from what is left.",
             );
         };
+
         let old = match has_records {
             true => "The old directory is renamed, not deleted: `tidelog import` can copy its records.",
             false => "If the disk is only not mounted, mount it and start the node instead.",
@@ -190,14 +195,17 @@ impl<'a> Plan<'a> {
             let left = group.voters.iter().filter(|voter| !self.absent.contains_key(&voter.get())).count();
             group.state.is_unavailable() && 2 * left <= group.voters.len()
         };
+
         if health.group(GroupId::META).is_some_and(lacks_majority) {
             return self.recovery_of_majority();
         }
+
         let dir = shell::path(self.layout.dir());
         let replace = format!("{} cluster replace-node {node} --dir {dir}", shell::tidelog());
         let needs_it = |group: &&GroupHealth| group.voters.contains(&NodeId(node)) && lacks_majority(group);
         let given_up: Vec<String> =
             health.groups.iter().filter(needs_it).map(|one| one.group.to_string()).collect();
+
         if given_up.is_empty() {
             let effect =
                 format!("Copies the data of the other nodes into a new directory. {LOSES_NOTHING} {old}");
@@ -209,6 +217,7 @@ impl<'a> Plan<'a> {
                  docs/operations/lost-quorum.md.",
             );
         }
+
         let offline = health.findings.iter().filter(|one| one.kind == FindingKind::PartitionsOffline);
         let offline: Vec<String> = offline.map(|one| one.affected.to_string()).collect();
         shell::person(format!(
@@ -229,6 +238,7 @@ impl<'a> Plan<'a> {
                 shell::path(&self.layout.data_dir(*node))
             ));
         }
+
         let left: Vec<u64> = self.layout.nodes().filter(|node| !self.absent.contains_key(node)).collect();
         let &[survivor] = left.as_slice() else {
             return shell::person(
@@ -236,7 +246,9 @@ impl<'a> Plan<'a> {
                  see \"Several nodes are left\" in docs/operations/lost-quorum.md.",
             );
         };
-        let (tidelog, data_dir) = (shell::tidelog(), self.layout.data_dir(survivor));
+
+        let tidelog = shell::tidelog();
+        let data_dir = self.layout.data_dir(survivor);
         let copy = data_dir.with_extension(format!("before-recovery-{}", now().get() / 1000));
         let lost: String = self.absent.keys().map(|node| format!(" --lost-node {node}")).collect();
         let command = format!(
@@ -246,6 +258,7 @@ impl<'a> Plan<'a> {
             restart(self.layout, survivor),
             data = shell::path(&data_dir),
         );
+
         let effect = format!(
             "GIVES UP the other disks for good, and all records that node {survivor} has not received. If they are \
              only not mounted, mount them instead. The command copies the directory of node {survivor}, shows what \
@@ -266,7 +279,8 @@ impl<'a> Plan<'a> {
 
     /// Issues the expiring certificates of `nodes`, and makes them load the new ones.
     fn renewal(&self, nodes: &[u64], health: &Health) -> Option<NextStep> {
-        let (mut commands, mut processes) = (Vec::new(), String::new());
+        let mut commands = Vec::new();
+        let mut processes = String::new();
         let reports = health.nodes.iter().filter_map(|member| member.report.as_ref());
         for report in reports.filter(|report| nodes.contains(&report.node.get())) {
             let node = report.node.get();
@@ -288,6 +302,7 @@ impl<'a> Plan<'a> {
             }
             processes += &format!(" {}", self.layout.process(node).running().ok()??.pid);
         }
+
         let effect = "Issues new certificates for a year. The nodes load them without a restart.";
         (!commands.is_empty())
             .then(|| shell::run(format!("{} && kill -HUP{processes}", commands.join(" && ")), effect))
@@ -296,7 +311,9 @@ impl<'a> Plan<'a> {
 
 /// One step for a finding about several nodes: their different commands, or else the first advice.
 fn combined(steps: impl Iterator<Item = NextStep>) -> Option<NextStep> {
-    let (mut commands, mut effects, mut advice) = (Vec::new(), Vec::new(), None);
+    let mut commands = Vec::new();
+    let mut effects = Vec::new();
+    let mut advice = None;
     for step in steps {
         match step {
             NextStep::Run { command, .. } if commands.contains(&command) => {}
@@ -319,6 +336,7 @@ async fn running(layout: &Layout, node: u64, pid: u32, is_paused: bool) -> Absen
         let step = shell::run(format!("kill -CONT {pid}"), format!("Continues node {node}. {LOSES_NOTHING}"));
         return absent(Absence::Stuck(step), "is paused by a signal or a debugger".to_owned());
     }
+
     let start = Start::of_local(layout, node);
     let settings = start.settings().ok();
     let mut report = Report::of(String::new());
@@ -329,6 +347,7 @@ async fn running(layout: &Layout, node: u64, pid: u32, is_paused: bool) -> Absen
         let step = followed_by(found.next.clone(), &format!("kill -HUP {pid}"));
         return absent(Absence::Stuck(step), format!("runs, but {}", found.summary));
     }
+
     let addresses = settings.iter().flat_map(|settings| settings.addresses());
     let Some((_, _, admin)) = addresses.into_iter().find(|(key, _, _)| key == "listen.admin") else {
         return absent(Absence::Unreached, "runs".to_owned());
@@ -354,9 +373,11 @@ fn stopped(layout: &Layout, node: u64) -> Absent {
     for Diagnosis { summary, evidence: own, .. } in report.diagnoses() {
         evidence.push(own.first().map_or_else(|| summary.clone(), |first| format!("{summary}: {first}")));
     }
+
     if report.level == Some(Level::Healthy) {
         evidence.push(format!("nothing found in: {}", report.checked.join(", ")));
     }
+
     let find = |wanted: fn(Kind) -> bool| report.diagnoses().find(|found| wanted(found.kind));
     let start = format!("{} --no-wait", restart(layout, node));
     let absence = if let Some(found) = find(Kind::prevents_start) {

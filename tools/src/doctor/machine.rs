@@ -37,6 +37,7 @@ pub(super) fn listing(dir: &Path) -> Vec<(PathBuf, Metadata)> {
             found.push((entry.path(), facts));
         }
     }
+
     found.sort_by(|(one, _), (other, _)| one.cmp(other));
     found
 }
@@ -61,6 +62,7 @@ pub(super) fn check_lock(
                 }
                 false => "wait until it has started, and run `tidelog doctor --config FILE`",
             };
+
             let next = match settings.and_then(paused) {
                 Some(pid) => {
                     shell::run(format!("{}kill -CONT {pid}", start.sudo()), "Continues the paused node.")
@@ -71,6 +73,7 @@ pub(super) fn check_lock(
                     shell::path(&lock)
                 )),
             };
+
             let summary = "a process uses the data directory";
             let found = Diagnosis::new(Kind::DirectoryInUse, Level::Degraded, summary, next);
             report.add(found.because([format!("{} is locked, so no second node can start", lock.display())]));
@@ -95,6 +98,7 @@ pub(super) fn check_disk(dir: &Path, report: &mut Report) {
         Err(error) => return report.skip(format!("free space: {error}")),
     };
     report.checked.push("free space");
+
     if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
         let next =
             shell::person("Look for disk errors in the kernel's log, then mount the disk for writing.");
@@ -102,6 +106,7 @@ pub(super) fn check_disk(dir: &Path, report: &mut Report) {
         report
             .add(found.because([format!("{} is on a file system that is mounted read-only", dir.display())]));
     }
+
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     // A node takes no records with less than twice its reserve.
     let needed = 2 * RESERVE_BYTES_DEFAULT;
@@ -117,6 +122,7 @@ pub(super) fn check_disk(dir: &Path, report: &mut Report) {
             disk.f_favail,
             HumanBytes(needed)
         );
+
         let found =
             Diagnosis::new(Kind::DiskFull, Level::Degraded, "the disk is full", next).because([evidence]);
         report.add(found.risking("None. The node refuses new records."));

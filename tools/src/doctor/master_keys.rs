@@ -18,6 +18,7 @@ pub(super) fn check(dir: &Path, settings: &Settings, report: &mut Report) {
         return report
             .skip("the master keys, because they come from a command: see the last line of the node's log");
     }
+
     let error =
         match settings.path("encryption.key_file").map(|path| KeySource::File(path).load()).transpose() {
             Err(KeySourceError::File { source, .. }) if source.kind() == ErrorKind::PermissionDenied => {
@@ -29,6 +30,7 @@ pub(super) fn check(dir: &Path, settings: &Settings, report: &mut Report) {
                 Err(error) => error.to_string(),
             },
         };
+
     let next = shell::person(
         "Copy the master keys from another node, or from your own copy, to the file of `encryption.key_file`. Keep the \
          data directory: it is not damaged.",

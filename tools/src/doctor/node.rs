@@ -45,6 +45,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     };
     let is_segment = |path: &Path| path.extension().is_some_and(|end| end == "seg");
     let has_records = machine::listing(&dir.join("logs")).iter().any(|(path, _)| is_segment(path));
+
     if files::exists(&dir) {
         if machine::check_lock(&dir, start, settings.as_ref(), &mut report) {
             report.skip("everything else, because that process may change it");
@@ -56,6 +57,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
             return Examined { report, has_records };
         }
     }
+
     let identity = check_identity(&dir, start, has_records, &mut report);
     check_owner(&dir, settings.as_ref(), identity, &mut report);
     if let Some(settings) = &settings {
@@ -63,6 +65,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
         machine::check_ports(settings, &mut report);
         master_keys::check(&dir, settings, &mut report);
     }
+
     let volume = identity.and_then(|_| directory::check_volume(&dir, settings.as_ref(), &mut report));
     let survey = volume.and_then(|volume| directory::check_replicas(&dir, &volume, start, &mut report));
     if has_records && survey.as_ref().is_some_and(|survey| survey.replicas.is_empty()) {
@@ -71,6 +74,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
                     docs/operations/lost-quorum.md.";
         report.add(directory::failed("the replicas", why, task));
     }
+
     match (identity, depth) {
         (None, _) => {
             report.skip("raft log, checkpoints and segments, for lack of an identity");
@@ -78,6 +82,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
         (Some(_), Depth::Quick) => report.skip("the segments: omit --quick"),
         (Some(_), Depth::Records) => directory::check_segments(&dir, start, survey.as_ref(), &mut report),
     }
+
     if identity.is_some() {
         directory::check_recovery(&dir, &mut report);
     }
@@ -106,6 +111,7 @@ pub(super) fn add_start(start: &Start, is_named: bool, report: &mut Report) {
             .notes
             .extend(command.map(|command| format!("the node is stopped: `{command}` starts it")));
     }
+
     let comes_first = |found: &Diagnosis| found.level > Level::Degraded || found.kind == Kind::ReadErrors;
     let next = match (report.diagnoses().any(comes_first), start.is_unit()) {
         (true, _) => NextStep::Wait { until: "the steps above are done; then run the doctor again".to_owned() },
@@ -185,6 +191,7 @@ fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Rep
                     now().get() / 1000
                 )
             });
+
             let next = shell::person(format!(
                 "Keep this directory. In a cluster, replace the node: see docs/operations/replace.md. Copy channels \
                  that only it has with `tidelog import NEW --data-dir {dir}`.{}",
@@ -215,6 +222,7 @@ fn check_owner(dir: &Path, settings: Option<&Settings>, identity: Option<Identit
     let cluster: Option<ClusterId> = paths.and_then(|paths| certificates::check_node(&paths, node, report));
     let Some(identity) = identity else { return };
     let cluster = cluster.unwrap_or(identity.cluster);
+
     if (identity.node, identity.cluster) != (node, cluster) {
         let next = shell::person(
             "Correct `data_dir`, `node` or the `tls` keys, or mount the right disk. Delete nothing.",

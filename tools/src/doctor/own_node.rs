@@ -45,6 +45,7 @@ pub(crate) fn default_config(profile: Option<&Path>) -> Result<Option<PathBuf>> 
     if profile.is_some_and(|path| path != Path::new(PROFILE_OF_IMAGE) || files::exists(path)) {
         return Ok(None);
     }
+
     let config = std::env::var_os("TIDELOG_CONFIG").map_or_else(|| CONFIG.into(), PathBuf::from);
     match std::fs::File::open(&config) {
         Ok(_) => Ok(Some(config)),
@@ -77,12 +78,15 @@ pub(super) fn profile_of(settings: &Settings) -> Result<Profile, String> {
     if native.ip().is_unspecified() {
         native.set_ip(if native.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
     }
+
     // The others answer while this node is down. Their native port is a guess, but TLS refuses a wrong node.
     let other = |peer: &str| {
         let (id, address) = peer.trim().split_once('=')?;
-        let (id, address) = (NodeId(id.parse().ok()?), address.parse::<Address>().ok()?);
+        let id = NodeId(id.parse().ok()?);
+        let address = address.parse::<Address>().ok()?;
         (id != own).then_some((id, Address::new(address.host(), address.port().checked_sub(1)?)))
     };
+
     let others = settings.text("peers").unwrap_or_default().split(',').filter_map(other);
     let nodes = std::iter::once((own, Address::from(native))).chain(others);
     let nodes =

@@ -77,17 +77,20 @@ fn deny(summary: &str, next: NextStep, evidence: Vec<String>, report: &mut Repor
 /// Returns whether this process can read all files of the node.
 pub(super) fn check(dir: &Path, start: &Start, settings: Option<&Settings>, report: &mut Report) -> bool {
     report.checked.push("permissions");
-    let (user, sudo) = (User::of_node(dir, start), start.sudo());
+    let user = User::of_node(dir, start);
+    let sudo = start.sudo();
     let mut is_readable = check_folder(dir, user, sudo, report);
     if let Some(volume) = settings.and_then(|settings| settings.path("raft.dir")) {
         is_readable &= check_folder(&volume, user, sudo, report);
     }
+
     match user {
         Some(user) => check_certificates(user, settings, sudo, report),
         None => {
             report.skip("the owners of files, if the node does not run as root: run the doctor as its user");
         }
     }
+
     if let Some(facts) = fs::metadata(dir).ok().filter(|facts| facts.mode() & 0o007 != 0) {
         let next =
             shell::run(format!("{sudo}chmod o-rwx {}", shell::path(dir)), "Closes it for other users.");
@@ -99,10 +102,12 @@ pub(super) fn check(dir: &Path, start: &Start, settings: Option<&Settings>, repo
 }
 
 fn check_folder(dir: &Path, user: Option<User>, sudo: &str, report: &mut Report) -> bool {
-    let (all, before) = (listing(dir), report.diagnoses().count());
+    let all = listing(dir);
+    let before = report.diagnoses().count();
     let such = |is_such: &dyn Fn(&Path, &Metadata) -> bool| -> Vec<String> {
         all.iter().filter(|(path, facts)| !facts.is_symlink() && is_such(path, facts)).map(shown).collect()
     };
+
     if let Some(user) = user {
         // The folder itself may be a volume of another user.
         let foreign =
@@ -121,6 +126,7 @@ fn check_folder(dir: &Path, user: Option<User>, sudo: &str, report: &mut Report)
         };
         deny("files belong to another user than the node", next, foreign, report);
     }
+
     let closed = such(&|_, facts| {
         let needed = if facts.is_dir() { 0o700 } else { 0o600 };
         facts.mode() & needed != needed
@@ -129,6 +135,7 @@ fn check_folder(dir: &Path, user: Option<User>, sudo: &str, report: &mut Report)
         format!("{sudo}chmod -R u+rwX {}", shell::path(dir)),
         "Lets their owner read and write them.",
     );
+
     deny("the node cannot read or write some of its files", next, closed, report);
     // A running node removes files meanwhile.
     let hidden = such(&|path, _| access(path, Access::READ_OK).is_err_and(|error| error != Errno::NOENT));
@@ -150,6 +157,7 @@ fn check_certificates(user: User, settings: Option<&Settings>, sudo: &str, repor
             );
         }
     }
+
     let paths = closed.iter().map(|(path, _)| shell::path(path)).collect::<Vec<_>>().join(" ");
     let command = format!("{sudo}chgrp {} {paths} && {sudo}chmod g+r {paths}", user.gid);
     let next = shell::run(command, "Lets the group of the node read them.");

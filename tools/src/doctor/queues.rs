@@ -48,6 +48,7 @@ pub(super) fn check(usage: Result<QueueUsage, String>, profile: Option<&Path>, r
     };
     let is_known =
         |one: &SubscriptionUsage| one.totals.as_ref().is_some_and(|all| all.stalled_seconds.is_some());
+
     match subscriptions.iter().find(|one| !is_known(one)) {
         Some(one) => report.skip(format!(
             "some work queues, such as those of {}: a leader has not answered, or has not read the age of a record",
@@ -56,9 +57,11 @@ pub(super) fn check(usage: Result<QueueUsage, String>, profile: Option<&Path>, r
         None if complete => report.checked.push("the work queues that this client may see"),
         None => report.skip("some work queues, because they are too many"),
     }
+
     for (cause, what, task) in STALLS {
         stalled(&subscriptions, cause, what, task, profile).into_iter().for_each(|found| report.add(found));
     }
+
     let dead = subscriptions.iter().filter_map(|one| {
         let letters = one.totals.as_ref().map(|all| all.dead_letters).filter(|letters| *letters > 0)?;
         Some(format!(
@@ -67,6 +70,7 @@ pub(super) fn check(usage: Result<QueueUsage, String>, profile: Option<&Path>, r
             command("dead-letters", one, profile)
         ))
     });
+
     report.notes.extend(first_notes(dead, "have dead letters"));
     let removed = subscriptions.iter().filter_map(|one| {
         let records = one.totals.as_ref().map(|all| all.removed).filter(|removed| *removed > 0)?;
@@ -115,8 +119,8 @@ fn stalled(
         shell::person(format!("{task} This shows each queue: {}", command("describe", first, profile)));
     let evidence = all.iter().map(|(one, stuck)| {
         let sums = one.totals.as_ref().and_then(|all| {
-            let (time, others) =
-                (rough_duration(all.stalled_seconds?), all.waiting.saturating_add(all.delayed));
+            let time = rough_duration(all.stalled_seconds?);
+            let others = all.waiting.saturating_add(all.delayed);
             Some(format!(
                 " for up to {time}; {} ready, {} locked, {others} waiting or delayed",
                 all.ready, all.locked
@@ -129,6 +133,7 @@ fn stalled(
             sums.unwrap_or_default()
         )
     });
+
     let summary = format!("{} is stuck{more}: {what}", named(first));
     Some(Diagnosis::new(Kind::QueueStalled, Level::Degraded, summary, next).because(evidence).risking(
         "This has lost no record yet. Retention may remove records before a worker gets them. With `retention.finished`, \
@@ -146,7 +151,8 @@ mod tests {
 
     fn examined(totals: Option<QueueTotals>, causes: &[StuckCause]) -> Report {
         let stuck = |&cause| StuckQueues { cause, partitions: vec![Partition(0)], reason: String::new() };
-        let (group, channel) = ("-a $(b)".to_owned(), "jobs".to_owned());
+        let group = "-a $(b)".to_owned();
+        let channel = "jobs".to_owned();
         let subscriptions =
             vec![SubscriptionUsage { group, channel, totals, stuck: causes.iter().map(stuck).collect() }];
         let mut report = Report::of(String::new());

@@ -35,6 +35,7 @@ impl Redaction {
             format!(r#"(?i)({name}\s*[=:]\s*')[^'\n]*"#),
             format!(r#"(?i)({name}\s*[=:]\s*)(?:(?:basic|bearer) )?[^\s"'\\,;]+"#),
         ];
+
         let is_secret = Regex::new(&format!("(?i){SECRET_NAME}"))?;
         let secrets =
             variables.filter(|(name, value)| is_secret.is_match(name) && value.len() >= VALUE_BYTES_MIN);
@@ -55,6 +56,7 @@ impl Redaction {
         if text.contains("PRIVATE KEY") {
             return clean(&text);
         }
+
         // The patterns are slow, and most lines have nothing that they could match.
         let hints = ["://", "pass", "secret", "token", "credential", "signature", "authorization", "key"];
         let line = |line: &str| {

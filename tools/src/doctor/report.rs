@@ -76,7 +76,8 @@ pub(super) struct Diagnosis {
 impl Diagnosis {
     /// A finding that puts no data at risk.
     pub(super) fn new(kind: Kind, level: Level, summary: impl Into<String>, next: NextStep) -> Self {
-        let (summary, risk) = (summary.into(), "None.".to_owned());
+        let summary = summary.into();
+        let risk = "None.".to_owned();
         Self { kind, level, summary, nodes: Vec::new(), evidence: Vec::new(), risk, next }
     }
 
@@ -190,10 +191,12 @@ impl Answer for Report {
         };
         let budget = self.loss_budget.map(|budget| format!("\nloss budget: {budget}")).unwrap_or_default();
         let mut parts = vec![format!("{}: {result}{budget}", printable(&self.examined))];
+
         parts.extend(self.findings.iter().map(|entry| match entry {
             Entry::OfVerdict(finding) => text::finding(finding, self.time),
             Entry::Own(diagnosis) => diagnosis.text(),
         }));
+
         let mut lines: Vec<String> =
             self.notes.iter().map(|note| format!("note: {}", printable(note))).collect();
         lines.extend((!self.checked.is_empty()).then(|| format!("checked: {}", self.checked.join(", "))));

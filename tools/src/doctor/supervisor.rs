@@ -57,14 +57,17 @@ impl Supervisor {
         let address: Address = native.parse().ok()?;
         let host = Some(address.host().to_string()).filter(|host| !host.starts_with('-'))?;
         if let [pod, release, namespace, "svc", ..] = host.split('.').collect::<Vec<_>>().as_slice() {
-            let (kubectl, pod) = (format!("kubectl --namespace {namespace}"), (*pod).to_owned());
+            let kubectl = format!("kubectl --namespace {namespace}");
+            let pod = (*pod).to_owned();
             return (pod == format!("{release}-{node}")).then_some(Self::Kubernetes { kubectl, pod });
         }
+
         let has_ports = address.port() == NATIVE_PORT
             && admin == format!("https://{}", Address::new(address.host(), ADMIN_PORT));
         if !has_ports || matches!(address.host(), Host::Ip(ip) if ip.is_loopback()) {
             return None;
         }
+
         let is_here = has_unit() && !is_remote(native);
         Some(Self::Systemd {
             sudo: if is_here { "sudo".to_owned() } else { format!("ssh {host} sudo") },
@@ -131,10 +134,12 @@ impl Supervised {
         if all.is_empty() {
             all.extend(profile.nodes.iter().map(|one| (one.id, &one.native, &one.admin)));
         }
+
         let nodes =
             all.iter().map(|&(node, native, admin)| Some((node, Supervisor::of(node, native, admin)?)));
         let nodes = nodes.collect::<Option<_>>()?;
         all.retain(|(node, _, _)| !members.iter().any(|one| one.info.node == *node && one.report.is_some()));
+
         let asked = all.into_iter().map(|(node, native, _)| async move {
             match addresses::status(profile, node, native, Timeouts::Look).await {
                 Ok(status) if status.groups.is_empty() => (node, Absence::Empty),
@@ -161,13 +166,15 @@ impl Supervised {
     pub(super) fn improve(&self, finding: &mut Finding, health: &Health, dir: Option<&Path>) {
         let &[node] = finding.nodes.as_slice() else { return };
         let Some(supervisor) = self.nodes.get(&node) else { return };
-        let (kind, absence) = (finding.kind, self.absent.get(&node).copied());
+        let kind = finding.kind;
+        let absence = self.absent.get(&node).copied();
         if let (FindingKind::ReplicaHalted, Supervisor::Systemd { sudo, .. }, [only]) =
             (kind, supervisor, health.nodes.as_slice())
             && only.report.iter().flat_map(|report| &report.replicas).any(|replica| replica.lost_state)
         {
             finding.next = shell::run(recovery(sudo, "", ""), directory::RECOVERY_ALONE);
         }
+
         let NextStep::Person { task } = &finding.next else { return };
         let with_hints = format!("{task} {}", supervisor.hints());
         finding.next = match (kind, absence) {
@@ -194,6 +201,7 @@ impl Supervised {
         if self.absent.values().any(|absence| *absence != Absence::Empty) {
             return None;
         }
+
         let meta = health.group(GroupId::META)?;
         if meta.state.is_served() {
             let Supervisor::Systemd { sudo, .. } = self.nodes.get(&node)? else { return None };
@@ -206,6 +214,7 @@ impl Supervised {
         if !meta.state.is_unavailable() {
             return None;
         }
+
         let left: Vec<_> = self.nodes.iter().filter(|(node, _)| !self.absent.contains_key(node)).collect();
         let &[(survivor, Supervisor::Systemd { sudo, .. })] = left.as_slice() else { return None };
         let lost: String = self.absent.keys().map(|node| format!(" --lost-node {node}")).collect();
@@ -239,6 +248,7 @@ fn renewal(supervisor: &Supervisor, node: NodeId, health: &Health, dir: Option<&
              docs/operations/kubernetes.md.",
         ));
     };
+
     let report = health.nodes.iter().find(|one| one.info.node == node)?.report.as_ref()?;
     let is_own =
         report.certificates.iter().min_by_key(|one| one.expires)?.purpose == CertificatePurpose::Node;
@@ -248,6 +258,7 @@ fn renewal(supervisor: &Supervisor, node: NodeId, health: &Health, dir: Option<&
     };
     let ca = dir.filter(|dir| files::exists(&dir.join("hosts.toml")))?.join(ca);
     let ca = files::exists(&ca.join("ca.key")).then(|| shell::path(&ca))?;
+
     // `tee` keeps the owner and the mode of a file.
     let [key, cert] = ["key", "pem"]
         .map(|end| format!("{sudo} tee /etc/tidelog/{installed}.{end} < {ca}/{issued}.{end} > /dev/null"));
@@ -276,6 +287,7 @@ mod tests {
         let hints = |native, admin| Supervisor::of(NodeId(1), native, admin).map(|found| found.hints());
         let pod = hints("log-1.log.streams.svc:7400", "").unwrap();
         assert!(pod.contains("`kubectl --namespace streams delete pod log-1`"), "{pod}");
+
         let unit = hints("192.0.2.7:7400", "https://192.0.2.7:7403").unwrap();
         assert!(unit.contains("`ssh 192.0.2.7 sudo systemctl restart tidelog`"), "{unit}");
         for (native, admin) in [

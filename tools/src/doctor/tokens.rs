@@ -29,6 +29,7 @@ async fn wide_rules(client: &Client) -> Result<Vec<Acl>, ClientError> {
     if prefixes.is_empty() {
         return Ok(Vec::new());
     }
+
     let covers_issuer =
         |start: &str| prefixes.iter().any(|prefix| prefix.starts_with(start) && prefix != start);
     let is_wide = |name: &str| name == "*" || name.strip_suffix('*').is_some_and(covers_issuer);

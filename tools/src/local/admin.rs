@@ -37,6 +37,7 @@ impl Page {
             let late = format!("{admin} did not answer in {} s", TIMEOUT.as_secs());
             return Err(io::Error::new(io::ErrorKind::TimedOut, late));
         };
+
         answer.or_else(|error| {
             // The error itself names only the URL.
             let mut causes = iter::successors(error.source(), |&cause| cause.source());
@@ -52,12 +53,15 @@ impl Page {
         // The client needs cryptography also for plain HTTP, but not the authorities of this machine.
         rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
         let client = Client::builder().tls_certs_only([]).no_proxy().redirect(Policy::none()).build()?;
-        let (mut answer, mut body) = (client.get(url).send().await?, Vec::new());
+        let mut answer = client.get(url).send().await?;
+        let mut body = Vec::new();
+
         while body.len() < ANSWER_BYTES_MAX
             && let Some(chunk) = answer.chunk().await?
         {
             body.extend_from_slice(&chunk);
         }
+
         body.truncate(ANSWER_BYTES_MAX);
         Ok(Self {
             is_ok: answer.status() == StatusCode::OK,

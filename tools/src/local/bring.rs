@@ -60,6 +60,7 @@ pub(crate) async fn start_with(
         None => Layout::make(dir, shape.clone())?,
     };
     layout.check(&shape)?;
+
     let nodes: Vec<u64> = layout.nodes().collect();
     let mut started = Vec::new();
     loop {
@@ -75,6 +76,7 @@ pub(crate) async fn start_with(
             ready => break ready?,
         }
     }
+
     layout.set_formed()?;
     layout.keep_server(server)?;
     Ok(Brought { layout, started })
@@ -91,6 +93,7 @@ pub(crate) async fn stop(dir: &Path, seconds: u64, force: bool) -> Result<Vec<(u
     for node in layout.nodes() {
         signalled.push((node, layout.process(node).signal(Ending::Graceful)?.is_some()));
     }
+
     let deadline = tokio::time::Instant::now() + Duration::from_secs(seconds);
     let mut stopped = Vec::new();
     for (node, was_running) in signalled {
@@ -162,6 +165,7 @@ pub(crate) async fn restart_node(
     let _lock = files::lock_folder(Layout::existing(dir)?.dir())?;
     let mut layout = Layout::existing(dir)?;
     layout.check_node(node)?;
+
     let process = layout.process(node);
     let stopped = match (process.signal(ending)?, ending) {
         (None, _) => Stopped::NotRunning,
@@ -174,6 +178,7 @@ pub(crate) async fn restart_node(
         Until::Ready => ready::wait(&layout, &[node], seconds).await?,
         Until::Answering => ready::wait_for_answer(&layout, node, seconds).await?,
     }
+
     layout.keep_server(server)?;
     Ok(stopped)
 }
@@ -188,6 +193,7 @@ pub(super) fn start_node(layout: &Layout, node: u64, server: &Path, flags: &[&st
     layout.nodes().try_for_each(|node| layout.process(node).check_original())?;
     let mut arguments = NODE_ARGUMENTS.to_vec();
     arguments.extend(flags);
+
     let peers = layout.peers();
     if layout.is_joining(node) {
         // Its configuration may be older than the current members, so name them here.

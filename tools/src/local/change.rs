@@ -47,6 +47,7 @@ pub(crate) async fn replace_node(
     let _lock = files::lock_folder(dir)?;
     let mut layout = Layout::existing(dir)?;
     layout.check_node(node)?;
+
     let mut moved_to = None;
     // The mark shows a repeated call that the directory is already the new one. So it is set only
     // after the old directory was moved.
@@ -59,6 +60,7 @@ pub(crate) async fn replace_node(
             }
             return Err(refused);
         }
+
         let data = layout.data_dir(node);
         // An unrecorded process, which someone started by hand, may use the directory.
         let held = match files::lock_folder(&data) {
@@ -70,6 +72,7 @@ pub(crate) async fn replace_node(
         drop(held);
         layout.set_replacing(node)?;
     }
+
     bring(&mut layout, node, server, &["--join"][..], seconds).await?;
     Ok(moved_to)
 }
@@ -125,6 +128,7 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
     let wrong = || CliError::NoPorts { count: 4, first: base_port, last: u16::MAX };
     let addresses = ports::addresses(Ipv4Addr::LOCALHOST, base_port, number).ok_or_else(wrong)?;
     let mut arguments = vec!["--config", "config.toml"];
+
     if !files::exists(&config) {
         arguments.push("--join");
         certs::issue_node(&new.ca, &folder.join("tls"), new.node)?;
@@ -134,6 +138,7 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
         let text = format!("{head}\n{}", node_config(number, base_port, peers, "tls"));
         files::replace(&config, &text, Access::Public)?;
     }
+
     let process = NodeProcess::of(number, &folder);
     if process.running()?.is_none() {
         process.start(server, &arguments)?;

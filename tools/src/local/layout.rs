@@ -138,6 +138,7 @@ impl Layout {
         if facts.version != VERSION {
             return Err(wrong(format!("version {}, and this command knows {VERSION}", facts.version)));
         }
+
         let last = facts.nodes.iter().copied().max();
         let fits = |last: u64| {
             last < facts.next_node && ports::addresses(Ipv4Addr::LOCALHOST, facts.base_port, last).is_some()
@@ -161,10 +162,12 @@ impl Layout {
         if files::is_empty_folder(&dir.join(MAKING)) {
             return Ok(());
         }
+
         let ca = dir.join("tls/ca.pem");
         if files::exists(&ca) {
             return Err(CliError::AuthorityExists { path: ca });
         }
+
         let shared =
             ["client.toml", "kafka.properties", "tls", "kafka-tls", MAKING].map(|name| dir.join(name));
         let of_nodes = (0..nodes).map(|node| dir.join(format!("node-{node}/config.toml")));
@@ -192,9 +195,11 @@ impl Layout {
     /// Creates the files of a new cluster whose certificates `authority` issues.
     pub fn make_with(dir: &Path, shape: Shape, authority: &Authority) -> Result<Self> {
         let dir = files::absolute(dir)?;
-        let (making, nodes) = (dir.join(MAKING), shape.nodes.unwrap_or(NODES_DEFAULT));
+        let making = dir.join(MAKING);
+        let nodes = shape.nodes.unwrap_or(NODES_DEFAULT);
         Self::check_unused(&dir, nodes)?;
         files::create_folder(&making)?;
+
         let base_port = match shape.base_port {
             None | Some(0) => ports::free_block_in(ports::PORTS, nodes, std::process::id().wrapping_mul(7))?,
             Some(base_port) => base_port,
@@ -206,6 +211,7 @@ impl Layout {
         if shape.encrypt {
             master_keys::provide(&dir)?;
         }
+
         let groups = shape.groups.unwrap_or(GROUPS_DEFAULT);
         let facts = Facts {
             version: VERSION,
@@ -228,10 +234,12 @@ impl Layout {
             formed: false,
             tidelogd: None,
         };
+
         let layout = Self { dir, facts };
         for node in layout.nodes() {
             layout.write_config(node)?;
         }
+
         layout.write_profile()?;
         layout.save()?;
         files::remove_folder(&making)?;
@@ -245,10 +253,12 @@ impl Layout {
         if let Some(node) = self.begun_node() {
             return Ok(node);
         }
+
         let node = self.facts.next_node.max(free.get());
         self.addresses(node)?;
         ports::check(self.facts.base_port, node)?;
         files::check_own(&self.node_folder(node).join("config.toml"), |text| text.starts_with(CONFIG_HEAD))?;
+
         let tls = self.dir.join("tls");
         certs::issue_node(&tls, &tls, NodeId(node))?;
         self.facts.nodes.push(node);
@@ -314,11 +324,13 @@ impl Layout {
         // All nodes share the sources of mirrors.
         files::create_folder(&self.dir.join("sources"))?;
         files::link_unless_taken(&self.node_folder(node).join("sources"), Path::new("../sources"))?;
+
         let path = self.node_folder(node).join("config.toml");
         let peers =
             self.nodes().filter_map(|node| Some((node, self.addresses(node).ok()?.peers.to_string())));
         let needed = node_config(node, self.facts.base_port, peers, "../tls");
-        let (host, checkpoint) = (self.host(node), self.facts.checkpoint_seconds);
+        let host = self.host(node);
+        let checkpoint = self.facts.checkpoint_seconds;
         let checkpoint = checkpoint.map(|seconds| format!("\n[checkpoint]\nseconds = {seconds}\n"));
         let kafka_port = self.facts.kafka_port.and_then(|first| ports::kafka_port(first, node));
         let kafka = kafka::section(host, kafka_port, self.facts.kafka_tls);
@@ -336,6 +348,7 @@ impl Layout {
             schemas.unwrap_or_default(),
             memory.unwrap_or_default()
         );
+
         let keys =
             files::exists(&self.dir.join(master_keys::FILE)).then(|| format!("../{}", master_keys::FILE));
         let keys = keys.map(|file| master_keys::config_table("key_file", &file, self.facts.encrypt));
@@ -353,6 +366,7 @@ impl Layout {
             self.facts.cluster_id,
             self.nodes().filter_map(node).collect::<String>()
         );
+
         files::replace(&self.profile(), &text, Access::Public)?;
         let addresses = self.nodes().filter_map(|node| self.addresses(node).ok());
         let servers: Vec<String> = addresses.map(|addresses| addresses.kafka.to_string()).collect();
@@ -378,9 +392,11 @@ impl Layout {
         if shape.encrypt && !self.facts.encrypt {
             return differs("encrypt", "off".to_owned(), "on".to_owned());
         }
+
         if shape.kafka_tls && !self.facts.kafka_tls {
             return differs("kafka-tls", "off".to_owned(), "on".to_owned());
         }
+
         for (key, found, asked) in [
             ("archive", &self.facts.archive, &shape.archive),
             ("schema-registry", &self.facts.schema_registry, &shape.schema_registry),
@@ -389,10 +405,12 @@ impl Layout {
                 return differs(key, found.as_deref().unwrap_or("off").to_owned(), asked.clone());
             }
         }
+
         if let Some(memory) = shape.memory.filter(|memory| Some(*memory) != self.facts.memory) {
             let found = self.facts.memory.map_or_else(|| "unset".to_owned(), |bytes| bytes.to_string());
             return differs("memory", found, memory.to_string());
         }
+
         let nodes = u64::try_from(self.facts.nodes.len()).unwrap_or(u64::MAX);
         asked("nodes", nodes, shape.nodes)?;
         let kafka_port = self.addresses(0)?.kafka.port();
@@ -448,6 +466,7 @@ impl Layout {
         if self.facts.nodes.contains(&node) {
             return Ok(());
         }
+
         let have: Vec<String> = self.nodes().map(|node| node.to_string()).collect();
         Err(CliError::NoNode { node, have: have.join(", ") })
     }

@@ -85,6 +85,7 @@ fn for_node(name: OsString, value: OsString) -> Option<(OsString, OsString)> {
     if known != "HOME" && !OF_STORES.iter().any(|beginning| known.starts_with(beginning)) {
         return None;
     }
+
     let is_path = OF_FILES.iter().any(|end| known.ends_with(end));
     let absolute = is_path.then(|| std::path::absolute(&value).ok()).flatten();
     Some((name, absolute.map_or(value, PathBuf::into_os_string)))
@@ -325,7 +326,8 @@ mod tests {
     fn a_process_has_ended_when_its_last_thread_has() {
         let mut stat = stat(std::process::id()).unwrap();
         for (state, threads, expected) in [('S', 9, false), ('Z', 3, false), ('Z', 1, true)] {
-            (stat.state, stat.num_threads) = (state, threads);
+            stat.state = state;
+            stat.num_threads = threads;
             assert_eq!(has_ended(&stat), expected, "{state} with {threads} threads");
         }
     }

@@ -79,13 +79,16 @@ pub(crate) async fn wait_one(
     seconds: u64,
 ) -> Result<bool> {
     let limit = Duration::from_secs(seconds);
-    let (mut since, mut furthest, mut has_waited) = (Instant::now(), 0, false);
+    let mut since = Instant::now();
+    let mut furthest = 0;
+    let mut has_waited = false;
     loop {
         let Some(own) = process.running()? else { return Err(process.ended()) };
         let Readiness::NotYet { why, progress } = ask(admin, &own).await else { return Ok(has_waited) };
         has_waited = true;
         if progress > furthest {
-            (since, furthest) = (Instant::now(), progress);
+            since = Instant::now();
+            furthest = progress;
         }
         if since.elapsed() >= limit {
             return Err(CliError::NotReady { seconds, waiting_for: format!("node {node}: {why}") });
@@ -96,7 +99,9 @@ pub(crate) async fn wait_one(
 
 /// Waits until a node answers, ready or not. Fails as [`wait`] does.
 pub(crate) async fn wait_for_answer(layout: &Layout, node: u64, seconds: u64) -> Result<()> {
-    let (process, admin, since) = (layout.process(node), layout.addresses(node)?.admin, Instant::now());
+    let process = layout.process(node);
+    let admin = layout.addresses(node)?.admin;
+    let since = Instant::now();
     while since.elapsed() < Duration::from_secs(seconds) {
         let Some(own) = process.running()? else { return Err(process.ended()) };
         let page = Page::get(admin, "/readyz").await;
@@ -130,6 +135,7 @@ fn read(Page { is_ok, body }: &Page) -> Readiness {
     if *is_ok {
         return Readiness::Ready;
     }
+
     let missing: Option<Missing> = serde_json::from_str(body).ok();
     let progress = missing.as_ref().map_or(0, Missing::progress);
     let why = missing.and_then(Missing::in_words);
@@ -184,7 +190,8 @@ impl Missing {
         let leaders = (!waiting.is_empty()).then(|| {
             format!("groups {} have no known leader; a majority of their nodes must run", waiting.join(", "))
         });
-        let (ready, wanted) = (self.replicas_ready, self.replicas_wanted);
+        let ready = self.replicas_ready;
+        let wanted = self.replicas_wanted;
         let filled =
             self.waiting_for.into_iter().next().map(|Waiting { group, missing, held, committed }| {
                 let committed = committed.map(|committed| format!(" of {committed}")).unwrap_or_default();
@@ -233,6 +240,7 @@ mod tests {
             "waiting_for":[{"group":4,"replica":9,"missing":"it lacks committed entries","held":7,"committed":90}],
             "replicas_ready":2,"replicas_wanted":3,"snapshot_bytes":100,"recovery":{"logs_done":1,"bytes_walked":5}}"#;
         assert_eq!(why(body), "node 3 is too old");
+
         let answer = body.replace("\"node 3 is too old\"", "null");
         assert!(why(&answer).contains("groups 1, 2"));
         let answer = answer.replace("[1,2]", "[]");
@@ -240,6 +248,7 @@ mod tests {
             why(&answer),
             "2 of 3 replicas count; group 4: it lacks committed entries (entry 7 of 90)"
         );
+
         let progress = |answer: &str| match not_ok(answer) {
             Readiness::NotYet { progress, .. } => progress,
             Readiness::Ready => u64::MAX,

@@ -65,6 +65,7 @@ async fn a_process_that_reuses_the_id_is_never_signalled() {
     let text = toml::to_string(&current).unwrap();
     let (key, started) = text.lines().find_map(|line| line.split_once("started = ")).unwrap();
     assert_eq!(key, "");
+
     let stale = text.replace(&format!("started = {started}"), "started = 1");
     files::replace(&dir.path().join("process.toml"), &stale, Access::Public).unwrap();
 
@@ -118,10 +119,12 @@ fn a_cluster_is_created_once_and_loaded_again() {
     let profile = files::read(&found.profile()).unwrap();
     assert!(profile.contains(&format!("cluster_id = \"{}\"", made.cluster_id())), "{profile}");
     assert!(profile.contains("ca = \"tls/ca.pem\""), "{profile}");
+
     let config = files::read(&dir.path().join("node-2/config.toml")).unwrap();
     for line in ["node = 2", "data_dir = \"data\"", "cert = \"../tls/node-2.pem\"", "data_groups = 4"] {
         assert!(config.contains(line), "{line}: {config}");
     }
+
     let modes = [
         ("tls", 0o700),
         ("node-0", 0o700),
@@ -130,6 +133,7 @@ fn a_cluster_is_created_once_and_loaded_again() {
         ("tls/client.key", 0o600),
         ("tls/node-0.pem", 0o644),
     ];
+
     for (name, expected) in modes {
         assert_eq!(mode(&dir.path().join(name)), expected, "{name}");
     }
@@ -272,6 +276,7 @@ async fn a_node_whose_directory_is_locked_is_not_reported_as_stopped() {
     for refused in [started, restarted, end_node(dir.path(), 0).await] {
         assert!(matches!(refused, Err(CliError::UnrecordedProcess { node: 0, .. })), "{refused:?}");
     }
+
     assert_eq!(Layout::existing(dir.path()).unwrap().nodes().collect::<Vec<_>>(), [0]);
     drop(held);
     assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, Stopped::NotRunning)]);
@@ -303,6 +308,7 @@ fn a_new_cluster_never_replaces_an_existing_authority() {
     files::replace(&ca, "somebody's", Access::Public).unwrap();
     assert!(matches!(make(), Err(CliError::AuthorityExists { .. })));
     assert_eq!(files::read(&ca).unwrap(), "somebody's");
+
     // The next call may replace what an interrupted call left.
     files::create_folder(&dir.path().join("making")).unwrap();
     make().unwrap();
@@ -313,11 +319,13 @@ fn a_new_cluster_never_replaces_an_existing_authority() {
 /// then on, and no command removed the node.
 #[test]
 fn a_new_node_is_refused_if_its_ports_are_in_use() {
-    let (dir, ports) = (folder(), Ports::reserve());
+    let dir = folder();
+    let ports = Ports::reserve();
     let mut layout = Layout::make(dir.path(), single_node(&ports)).unwrap();
     let taken = std::net::UdpSocket::bind(layout.addresses(1).unwrap().peers).unwrap();
     assert!(matches!(layout.begin_node(NodeId(0)), Err(CliError::PortsTaken { node: 1, .. })));
     assert_eq!(Layout::existing(dir.path()).unwrap().nodes().collect::<Vec<_>>(), [0]);
+
     drop(taken);
     // A child process of another test has a copy of the socket until it executes its program.
     let begun = eventually("the ports are free", || match layout.begin_node(NodeId(0)) {
@@ -331,7 +339,8 @@ fn a_new_node_is_refused_if_its_ports_are_in_use() {
 /// directory got the same id. The other members took it for the first node with a new disk.
 #[test]
 fn a_new_node_never_gets_the_id_of_a_member() {
-    let (dir, ports) = (folder(), Ports::reserve());
+    let dir = folder();
+    let ports = Ports::reserve();
     let mut layout = Layout::make(dir.path(), single_node(&ports)).unwrap();
     assert_eq!(layout.begin_node(NodeId(3)).unwrap(), 3);
     let mut again = Layout::existing(dir.path()).unwrap();
@@ -344,7 +353,8 @@ fn a_new_node_never_gets_the_id_of_a_member() {
 /// no other member, so it could not join.
 #[tokio::test]
 async fn a_joining_node_gets_the_addresses_of_all_members() {
-    let (dir, ports) = (folder(), Ports::reserve());
+    let dir = folder();
+    let ports = Ports::reserve();
     let mut layout = Layout::make(dir.path(), single_node(&ports)).unwrap();
     layout.begin_node(NodeId(1)).unwrap();
     let error = replace_node(dir.path(), 0, FAILING_SERVER.as_ref(), 20, safe).await.unwrap_err().to_string();
@@ -356,7 +366,8 @@ async fn a_joining_node_gets_the_addresses_of_all_members() {
 /// would have given up all of its replicas.
 #[tokio::test]
 async fn a_restart_never_forces_the_replacement_of_a_directory() {
-    let (dir, ports) = (folder(), Ports::reserve());
+    let dir = folder();
+    let ports = Ports::reserve();
     Layout::make(dir.path(), single_node(&ports)).unwrap().begin_node(NodeId(1)).unwrap();
     let restart = restart_node(dir.path(), 1, Ending::Graceful, Until::Ready, FAILING_SERVER.as_ref(), 20);
     let error = restart.await.unwrap_err().to_string();
@@ -366,7 +377,8 @@ async fn a_restart_never_forces_the_replacement_of_a_directory() {
 /// Regression: a repeated `add-node` passed `--join`. If the volume of the node was missing, that gave its replicas up.
 #[tokio::test]
 async fn a_repeated_addition_never_forces_the_replacement_of_a_directory() {
-    let (dir, ports) = (folder(), Ports::reserve());
+    let dir = folder();
+    let ports = Ports::reserve();
     Layout::make(dir.path(), single_node(&ports)).unwrap();
     for starts in [1, 2] {
         let added = super::change::add_node(dir.path(), NodeId(1), FAILING_SERVER.as_ref(), 20);
@@ -402,9 +414,12 @@ fn a_member_is_remote_by_host_name_and_by_address() {
 /// those of the copy, and `down` of the copy stopped them.
 #[tokio::test]
 async fn a_copy_of_a_running_cluster_neither_starts_nor_stops_the_original() {
-    let (dir, other) = (folder(), folder());
-    let (original, copy) = (dir.path(), other.path().join("copy"));
+    let dir = folder();
+    let other = folder();
+    let original = dir.path();
+    let copy = other.path().join("copy");
     let layout = Layout::make(original, Shape { nodes: Some(2), ..Shape::default() }).unwrap();
+
     // Node 0 is down, so its ports are free for the copy.
     let running = layout.process(1).start(Path::new("/bin/sleep"), &["60"]).unwrap();
     assert!(Command::new("cp").arg("-a").arg(original).arg(&copy).status().unwrap().success());
@@ -436,7 +451,8 @@ fn a_new_cluster_is_refused_if_a_kafka_port_is_also_an_http_port() {
 /// "ready", so the partitions that it led had no leader for Kafka clients.
 #[test]
 fn a_new_cluster_is_refused_if_the_kafka_port_of_a_node_is_in_use() {
-    let (dir, ports) = (folder(), Ports::reserve());
+    let dir = folder();
+    let ports = Ports::reserve();
     let make = || Layout::make(dir.path(), Shape { nodes: Some(3), ..single_node(&ports) });
     let taken = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, ports.first() + 22)).unwrap();
     assert!(matches!(make(), Err(CliError::PortsTaken { node: 2, .. })));

@@ -78,6 +78,7 @@ impl Load {
         let producers = count.max(channels.len());
         let wanted = clients.iter().cycle().take(count).cycle().zip(channels.iter().cycle()).take(producers);
         let wanted: Vec<_> = wanted.enumerate().collect();
+
         for wanted in wanted.chunks(OPENED_AT_ONCE) {
             let opening = wanted.iter().map(|(_, (client, channel))| {
                 let options =
@@ -132,12 +133,14 @@ impl Load {
                 Ok::<_, ClientError>((slot, samples))
             });
         }
+
         while let Some(ended) = running.join_next().await {
             // Nothing cancels the tasks, so only a panic can end one.
             let (slot, samples) = ended.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
             self.slots.push(slot);
             self.loaded.samples.extend(samples);
         }
+
         self.loaded.busy += begun.elapsed();
         Ok(())
     }

@@ -134,6 +134,7 @@ mod tests {
             "time      1.5  at most     1.5  false",
             "rate     12.0  at least    0.7  true",
         ];
+
         assert_eq!(report.text(), lines.join("\n"));
         let json = serde_json::to_string(&report).unwrap();
         let start =

@@ -93,6 +93,7 @@ pub(crate) fn run(command: ProfileCommand, output: &Output) -> Result<()> {
             return Ok(());
         }
     };
+
     list.save()?;
     output.show(&text, &json!(list));
     Ok(())
@@ -103,13 +104,17 @@ fn write(list: &mut Profiles, create: &CreateProfile) -> Result<()> {
     if list.profiles.contains_key(name) {
         return Err(CliError::ProfileName { name: name.clone(), why: "it exists".to_owned() });
     }
+
     let path = profiles::own_file(name)?;
     if list.profiles.values().any(|listed| *listed == path) {
         return Err(CliError::ForeignFile { path });
     }
+
     list.add(name, &path)?;
     let read = |path: &Path| Ok::<_, CliError>((files::absolute(path)?, files::read(path)?));
-    let (ca, cert, key) = (read(&create.ca)?, read(&create.cert)?, read(&create.key)?);
+    let ca = read(&create.ca)?;
+    let cert = read(&create.cert)?;
+    let key = read(&create.key)?;
     let credentials = Credentials::parse(
         &PemFile { path: &ca.0, text: &ca.1 },
         &PemFile { path: &cert.0, text: &cert.1 },

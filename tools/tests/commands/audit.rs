@@ -21,6 +21,7 @@ fn two_tenants() -> (Cluster, String) {
     let cluster = Cluster::with(1, &["--kafka-tls"]);
     cluster.down();
     cluster.configure("audit.create = true");
+
     let address =
         cluster.up()["nodes"][0]["admin"].as_str().unwrap().trim_start_matches("http://").to_owned();
     cluster
@@ -48,6 +49,7 @@ fn http(address: &str, login: &str, request: &str, body: &str) -> u16 {
                 .as_bytes(),
         )
         .unwrap();
+
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     response.split(' ').nth(1).unwrap().parse().unwrap()
@@ -79,6 +81,7 @@ fn a_flood_of_changes_does_not_erase_who_deleted_a_channel() {
         recorded(&cluster, |record| record["text"] == "configured channel `orders`: retention.ms=86401099");
     let deletion = records.iter().find(|record| record["text"] == "deleted channel `payroll`").unwrap();
     assert_eq!([&deletion["principal"], &deletion["address"]], ["user:ann", "127.0.0.1"]);
+
     let events = cluster.json(&["events", "--count", "10000"]);
     let by = |actor: &str| {
         events["events"].as_array().unwrap().iter().filter(|event| event["actor"] == actor).count()
@@ -111,6 +114,7 @@ fn logins_refusals_and_accesses_survive_a_stop_and_have_no_secret() {
         };
         assert!(records.iter().any(is_it), "no {kind} of {principal:?} in {records:#?}");
     }
+
     let text = Value::from(records).to_string();
     assert!(
         ["password-of", "a-wrong-guess", "a-typed-secret"].iter().all(|secret| !text.contains(secret)),
@@ -128,6 +132,7 @@ fn a_lost_audit_log_blocks_no_backup_and_is_replaced() {
     cluster.down();
     cluster.configure("audit.create = true");
     cluster.up();
+
     let describe = ["channel", "describe", AUDIT_LOG];
     let lost = cluster.wait_for(&describe, "the audit log", |found| found["name"] == AUDIT_LOG)["generation"]
         .clone();
@@ -142,6 +147,7 @@ fn a_lost_audit_log_blocks_no_backup_and_is_replaced() {
         lacking.first().copied().filter(|_| lacking.len() == 1)
     });
     cluster.down();
+
     let mut recover = cluster.command(&["cluster", "recover", "--accept-loss", "--yes", "--data-dir"]);
     recover.arg(data(survivor));
     for node in (0..4).filter(|node| *node != survivor) {
@@ -156,6 +162,7 @@ fn a_lost_audit_log_blocks_no_backup_and_is_replaced() {
     cluster.wait_for(&describe, "a new audit log", |found| {
         found["name"] == AUDIT_LOG && found["generation"] != lost
     });
+
     let is_of_backup = |record: &Value| record["text"] == "backup `after` is complete, with 1 channel";
     let records = recorded(&cluster, is_of_backup);
     assert_eq!(records.iter().find(|record| is_of_backup(record)).unwrap()["address"], "127.0.0.1");

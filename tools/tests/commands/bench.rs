@@ -11,7 +11,8 @@ use crate::cluster::{Cluster, high_watermark, number, output, tidelog};
 
 #[test]
 fn bench_latency_counts_every_record_draws_a_picture_and_deletes_its_channel() {
-    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start();
+    let dir = tempfile::tempdir().unwrap();
     let line = "bench latency --json --rate 200 --seconds 1 --warm-up-seconds 0 --partitions 3 --svg run.svg";
 
     let done = output(cluster.command(&Vec::from_iter(line.split(' '))).current_dir(dir.path()));
@@ -22,9 +23,11 @@ fn bench_latency_counts_every_record_draws_a_picture_and_deletes_its_channel() {
     for (key, expected) in [("/due", 200), ("/never_acknowledged", 0), ("/never_received", 0)] {
         assert_eq!(number(&report, key), expected, "{report}");
     }
+
     for row in ["/latencies/0", "/latencies/1", "/latencies/2"].map(|row| report.pointer(row).unwrap()) {
         assert!(row["samples"] == 200 && row["p90_us"].is_number() && row["p99_us"].is_null(), "{report}");
     }
+
     let svg = std::fs::read_to_string(dir.path().join("run.svg")).unwrap();
     assert!(svg.contains("200 records/s of 1024 bytes for 1 s; partitions: 3, replicas: 3"), "{svg}");
     // An election may leave the outcome of the deletion unknown. Then the command says so.
@@ -64,6 +67,7 @@ fn bench_kafka_runs_all_loads_draws_a_chart_and_deletes_only_its_topics() {
     // Each load with its connections, and the records of a request.
     let loads =
         [("single", 1, 1), ("services", 64, 1), ("keyed", 4, 50), ("spread", 4, 375), ("large", 4, 960)];
+
     for (place, (load, connections, records)) in loads.into_iter().enumerate() {
         let round = &report["rounds"][place];
         assert!(round["load"] == load && svg.contains(load), "{report}");
@@ -97,6 +101,7 @@ fn bench_kafka_logs_in_over_tls_with_the_properties_of_librdkafka_and_of_java() 
     std::fs::write(&password, "open sesame\n").unwrap();
     cluster.json(&["user", "set", "shop", "--password-file", password.to_str().unwrap()]);
     cluster.json(&["acl", "add", "user:shop", "all", "channel:tidelog-bench-*"]);
+
     let written = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
     let own = format!("{written}sasl.username=shop\nsasl.password=open sesame\n");
     let java = "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-256\nssl.truststore.type=PEM\n\
@@ -117,6 +122,7 @@ fn bench_kafka_logs_in_over_tls_with_the_properties_of_librdkafka_and_of_java() 
         assert!(succeeded, "{properties}{printed}{}", cluster.logs());
         assert_eq!(printed.contains("ignores linger.ms"), properties.contains("linger.ms"), "{printed}");
     }
+
     let wrong = format!("{own}sasl.password=shut sesame\n");
     for (properties, cause) in
         [(wrong.as_str(), "SASL_AUTHENTICATION_FAILED"), (written.as_str(), "E3453"), ("", "E3450")]

@@ -32,6 +32,7 @@ fn a_change_names_the_cluster_and_a_restart_keeps_the_newest_name() {
     assert!(note.ends_with("cluster: prod-eu\n") && !text.contains("prod-eu"), "{note}{text}");
     let first: Vec<_> = text.lines().skip(1).take(2).flat_map(str::split_whitespace).collect();
     assert_eq!(first, ["retention.bytes", "1", "GiB", "segment.ms", "36", "hours"]);
+
     let [json, note] = both(&cluster, "--json channel configure orders --set retention.ms=7d");
     assert!(json.contains("\"604800000\"") && !note.contains("prod-eu"), "{note}{json}");
     let [events, note] = both(&cluster, "events");
@@ -42,8 +43,8 @@ fn a_change_names_the_cluster_and_a_restart_keeps_the_newest_name() {
 fn a_consumer_without_a_group_is_a_reader_until_it_disconnects() {
     let cluster = Cluster::of(1);
     cluster.create("watched", &[]);
-    let (consumer, readers) =
-        (cluster.follow(&["consume", "watched", "--follow"]), ["channel", "readers", "watched"]);
+    let consumer = cluster.follow(&["consume", "watched", "--follow"]);
+    let readers = ["channel", "readers", "watched"];
     let found = cluster.wait_for(&readers, "the consumer", |found| found["fetching"].as_u64() > Some(0));
     assert!(found["clients"][0]["software"].as_str().unwrap().starts_with("tidelog "), "{found}");
     consumer.terminate();

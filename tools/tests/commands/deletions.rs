@@ -31,6 +31,7 @@ fn on_a_terminal_each_deletion_says_what_is_at_stake_and_needs_a_yes() {
         ("channel delete t", "up to 5 records"),
         ("backup delete night", "nothing else keeps"),
     ];
+
     for ((line, fact), no) in deletions.into_iter().zip(["n\n", "\n", "\x04"].into_iter().cycle()) {
         let asked = Terminal::run(&cluster, line);
         assert!(
@@ -58,6 +59,7 @@ fn a_yes_spares_a_channel_that_was_created_again_during_the_question() {
     let cluster = Cluster::of(1);
     cluster.create("asked", &[]);
     cluster.send_with(&["asked"], b"old\n");
+
     let lines = ["channel delete asked", "channel purge asked", "channel trim asked --to 1"];
     let questions = lines.map(|line| Terminal::run(&cluster, line));
     cluster.delete("asked");
@@ -84,6 +86,7 @@ fn a_purge_passes_queues_and_compaction_but_fails_at_an_open_transaction() {
     for partition in ["0", "1"] {
         cluster.send_with(&["t", "--partition", partition], b"a\nb\n");
     }
+
     cluster.refused(0, &["work", "t", "--max", "1", "--", "true"]);
     abandon(&cluster, "shop");
     cluster.configure_channel("t", &["--set", "cleanup.policy=compact"]);

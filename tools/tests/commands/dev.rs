@@ -78,6 +78,7 @@ fn eight_runs_at_once_have_their_own_nodes() {
         timeout 100 sh -c 'until [ "$(ls -d ready-* | wc -l)" = 8 ]; do sleep 0.1; done'
         [ "$($tidelog consume orders)" = "$KAFKA_BOOTSTRAP_SERVERS" ]
     "#;
+
     std::thread::scope(|threads| {
         for _ in 0..8 {
             threads.spawn(|| printed(&developer.script(&[], script)));

@@ -36,11 +36,13 @@ fn section<'a>(help: &'a str, heading: &str) -> Vec<&'a str> {
 fn examples_of(path: &[&str]) -> Vec<String> {
     let help =
         String::from_utf8(output(tidelog().args(path).arg("--help").env("COLUMNS", "100")).stdout).unwrap();
-    let (children, own) = (section(&help, "Commands:"), section(&help, "Examples:"));
+    let children = section(&help, "Commands:");
+    let own = section(&help, "Examples:");
     let mut all: Vec<String> =
         own.into_iter().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
     let name = format!("tidelog {}", path.join(" "));
     let is_daily = children.is_empty() && !RARE.contains(&path[0]);
+
     assert!(!is_daily || all.iter().any(|line| line.contains(&name)), "src/examples.txt lacks `{name}`");
     let children = children.iter().filter_map(|line| line.split(' ').next());
     // The examples of `segment` are for copies of damaged directories.
@@ -57,6 +59,7 @@ fn run(cluster: &Cluster, home: &Path, script: &str) {
     shell.arg((2 * TIMEOUT).as_secs().to_string()).args(["bash", "-e", "-o", "pipefail", "-c"]);
     shell.arg(format!("PATH=\"$0:$PATH\"\n{script}")).arg(programs).current_dir(home).stdin(Stdio::null());
     shell.env("XDG_CONFIG_HOME", home).env("TIDELOG_PROFILE", cluster.dir().join("client.toml"));
+
     if script.contains("--follow") {
         let mut child = shell.stdout(Stdio::piped()).spawn().unwrap();
         let printed = child.stdout.as_mut().unwrap().read_exact(&mut [0]);
@@ -72,12 +75,14 @@ fn run(cluster: &Cluster, home: &Path, script: &str) {
 
 #[test]
 fn every_daily_command_has_examples_and_they_work() {
-    let (examples, home) = (examples_of(&[]), tempfile::tempdir().unwrap());
+    let examples = examples_of(&[]);
+    let home = tempfile::tempdir().unwrap();
     let written =
         include_str!("../../src/examples.txt").lines().filter(|line| line.starts_with(char::is_alphabetic));
     for line in written {
         assert!(examples.iter().any(|shown| shown == line), "no help shows this in one line: {line}");
     }
+
     let store = tempfile::tempdir().unwrap();
     let cluster = Cluster::with(1, &["--archive", &format!("file://{}", store.path().display())]);
     run(&cluster, home.path(), GIVEN);

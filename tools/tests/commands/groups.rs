@@ -25,11 +25,13 @@ fn join_and_hang(cluster: &Cluster, group: &str) -> Kafka {
         protocols: vec![JoinGroupRequestProtocol { name: "range".to_owned(), metadata }],
         ..JoinGroupRequest::default()
     };
+
     let mut kafka = Kafka::connect(cluster);
     let Response::JoinGroup(joined) = kafka.ask(1, &Request::JoinGroup(join)) else {
         panic!("another response")
     };
     assert_eq!(joined.error_code, ErrorCode::NONE);
+
     let sync = SyncGroupRequest {
         group_id: group.to_owned(),
         generation_id: joined.generation_id,
@@ -37,6 +39,7 @@ fn join_and_hang(cluster: &Cluster, group: &str) -> Kafka {
         assignments: vec![SyncGroupRequestAssignment { member_id: joined.member_id, assignment }],
         ..SyncGroupRequest::default()
     };
+
     let Response::SyncGroup(synced) = kafka.ask(1, &Request::SyncGroup(sync)) else {
         panic!("another response")
     };
@@ -110,6 +113,7 @@ fn groups_without_members_are_deleted_after_a_preview() {
     for group in ["old-1", "old-2\u{1b}[2J", "other"] {
         cluster.consume(&["t", "--group", group]);
     }
+
     let _member = join_and_hang(&cluster, "old-busy");
     let names = || {
         let listed = cluster.json(&["group", "list"]);

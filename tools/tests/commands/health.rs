@@ -30,6 +30,7 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
         let has_leader = |group: &Value| group["leader"].as_u64().is_some_and(|leader| leader != 1);
         health["level"] == "degraded" && health["groups"].as_array().unwrap().iter().all(has_leader)
     });
+
     // No node is spare. So on a busy machine, the cluster is unavailable whenever one of the two gets no processor.
     for (line, degraded, unavailable) in commands {
         eventually("the exit code of a degraded cluster", || {
@@ -49,6 +50,7 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
     for (line, _, unavailable) in commands {
         assert_eq!(cluster.printed(line).1, Some(unavailable), "{line:?}");
     }
+
     let (text, _) = cluster.printed(&["status"]);
     assert!(
         text.starts_with("health: unavailable") && text.contains("not compared: 1 of 3 answered"),
@@ -69,6 +71,7 @@ pub(super) fn single_replicas() -> (Cluster, u64) {
     for partition in ["0", "1", "2"] {
         cluster.send_with(&["single", "--partition", partition], partition.as_bytes());
     }
+
     let leader = "/channels/0/partitions/1/leader";
     let node = number(
         &cluster.wait_until("a leader", |status| status.pointer(leader).is_some_and(Value::is_u64)),
@@ -98,6 +101,7 @@ fn consume_prints_the_other_partitions_if_one_is_down() {
     let mut followed = [follower.line(), follower.line()];
     followed.sort();
     assert_eq!(followed, ["0", "2"]);
+
     let tail = cluster.follow(&["consume", "single", "--last", "2", "--follow"]);
     assert_eq!([tail.line(), tail.line()], ["0", "2"]);
     cluster.up();
@@ -122,6 +126,7 @@ fn a_lost_partition_is_not_called_equal_or_healthy() {
     let (text, exit_code) = cluster.printed(&["health"]);
     assert!(exit_code == Some(6) && text.contains("single (1)"), "{text}");
     assert_eq!(cluster.printed(&["status"]).1, Some(1));
+
     cluster.wait_for(&["cluster", "compare"], "the partition is named", |compared| {
         compared["missing"][0]["log"] == "single/1" && compared["missing"][0]["side"] == "any node"
     });
@@ -151,6 +156,7 @@ fn events_are_followed_across_failovers_without_a_gap() {
         }
         cluster.up();
     }
+
     assert_eq!(follower.terminate(), Some(0));
     let (text, _) = cluster.printed(&["events", "--kind", "channel", "--count", "1"]);
     assert!(

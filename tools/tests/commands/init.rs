@@ -40,6 +40,7 @@ fn a_bundle_is_installed_only_on_its_machine_and_never_over_another_node() {
     place.run("cluster init --hosts 127.0.0.1@east,192.0.2.1@west --dir one").unwrap();
     place.refuses("cluster init --hosts 127.0.0.1 --dir one", "E3341");
     place.run("cluster init --hosts 127.0.0.1 --dir two").unwrap();
+
     let bundle = fs::read(path("one/bundles/127.0.0.1.tar")).unwrap();
     for secret in ["ca/ca.key", "kafka-ca/ca.key", "ca/admin.key", "admin.password"] {
         let secret = fs::read_to_string(path("one").join(secret)).unwrap();
@@ -52,6 +53,7 @@ fn a_bundle_is_installed_only_on_its_machine_and_never_over_another_node() {
     place.refuses("cluster install one/bundles/127.0.0.1.tar --root two", "E3345");
     assert!(!path("root/etc").exists());
     place.run("cluster install one/bundles/127.0.0.1.tar --root root").unwrap();
+
     let config = path("root/etc/tidelog/config.toml");
     assert_eq!(fs::metadata(config.with_file_name("node.key")).unwrap().permissions().mode() & 0o777, 0o640);
     let server = program("tidelogd");
@@ -106,6 +108,7 @@ fn no_command_replaces_a_file_that_it_did_not_write() {
     fs::write(place.0.path().join("one/ca/shop.key"), "mine").unwrap();
     place.run("certs issue --dir one/ca --client shop").unwrap();
     assert_eq!(fs::read_to_string(place.0.path().join("one/ca/shop.key.replaced-1")).unwrap(), "mine");
+
     for (file, line) in [
         ("a/ca.key", "certs create --dir a"),
         ("b/ca.key", "certs kafka --dir b --host h"),
@@ -127,12 +130,14 @@ fn no_command_replaces_a_file_that_it_did_not_write() {
 fn a_selection_that_the_variable_overrides_is_a_warning() {
     let place = Machine::new();
     let warns = |variable: &str, line: &str| {
-        let (dir, mut command) = (place.0.path(), tidelog());
+        let dir = place.0.path();
+        let mut command = tidelog();
         command.current_dir(dir).env("XDG_CONFIG_HOME", dir).env("TIDELOG_PROFILE", variable);
         String::from_utf8(output(command.args(line.split(' '))).stderr)
             .unwrap()
             .contains("unset TIDELOG_PROFILE")
     };
+
     for line in ["cluster init --hosts a --dir one", "profile use one", "profile list"] {
         assert!(warns("trial/client.toml", line), "{line}");
     }
@@ -150,6 +155,7 @@ fn a_command_that_names_two_clusters_is_refused() {
     {
         place.refuses(&format!("{line} --profile production"), "E3367");
     }
+
     place.run("down --dir trial").unwrap();
     fs::write(place.0.path().join("production"), "").unwrap();
     place.refuses("channel list --profile production", "E3367");

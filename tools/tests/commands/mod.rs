@@ -69,6 +69,7 @@ fn wrong_commands_fail_with_a_code_and_harm_nothing() {
         let errors = cluster.refused(exit_code, arguments);
         assert!(exit_code == 2 || errors.starts_with("error: E"), "{arguments:?} has a code: {errors}");
     }
+
     cluster.send("wrong", line("still here").as_bytes());
     assert_eq!(cluster.consume(&["wrong", "--until-end"]), line("still here").as_bytes());
 }
@@ -133,6 +134,7 @@ fn consume_starts_and_stops_as_its_flags_say() {
         read(&["--from", "2001-01-01T00:00:00Z", "--until-end", "--max", "2"]),
         ["x", "y"].map(line).concat()
     );
+
     let object: Value = serde_json::from_str(&read(&["--from", "2", "--json", "--until-end"])).unwrap();
     assert_eq!(object.get("offset"), Some(&Value::from(2)));
     assert_eq!(object.get("key"), Some(&Value::from("z")));
@@ -155,11 +157,13 @@ fn records_of_one_key_keep_their_order_across_partitions() {
     let partitions: Vec<Vec<u8>> = (0..4)
         .map(|partition: u32| cluster.consume(&["keys", "--partition", &partition.to_string()]))
         .collect();
+
     for carrier in ["UA", "AA", "B6", "DL", "EV", "MQ", "US", "WN"] {
         let holding: Vec<Vec<String>> = partitions.iter().map(|text| of_carrier(text, carrier)).collect();
         let holding: Vec<&Vec<String>> = holding.iter().filter(|lines| !lines.is_empty()).collect();
         assert_eq!(holding, [&of_carrier(&input, carrier)], "{carrier} is in one partition, in order");
     }
+
     let told = summary.get("partitions").and_then(Value::as_array).unwrap();
     assert!(told.len() > 1, "{summary}");
     assert_eq!(told.iter().map(|partition| number(partition, "/records")).sum::<u64>(), 2_000);
@@ -185,6 +189,7 @@ fn headers_are_sent_and_shown_and_a_topic_is_a_channel_with_a_size() {
     cluster.send_with(&["headers", "-H", "source=a=b", "--header", "note=x\ty"], b"paid\n");
     assert_eq!(cluster.consume(&["headers", "--headers"]), b"source=a=b,note=x\\ty\tpaid\n");
     assert_eq!(cluster.json(&["consume", "headers"])["headers"][1]["value"], "x\ty");
+
     cluster.wait_for(&["topic", "list"], "the record is counted", |listed| {
         let mut channels = listed["channels"].as_array().into_iter().flatten();
         channels.any(|found| {

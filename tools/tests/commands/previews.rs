@@ -64,7 +64,8 @@ fn shorter_times_of_compaction_are_named_also_through_a_default_or_a_reset() {
         cluster.send_with(&[channel, "--key", "k"], b"a\nb\n");
     }
 
-    let (lag, tombstones) = ("compaction removes replaced records", "compaction removes tombstones");
+    let lag = "compaction removes replaced records";
+    let tombstones = "compaction removes tombstones";
     for (line, expected) in [
         ("* --set min.compaction.lag.ms=1d", Some(format!("inherits: {lag} from an age of 1 day"))),
         ("* --reset delete.retention.ms", Some(format!("inherits: {tombstones} after 1 day"))),
@@ -96,11 +97,13 @@ fn records_that_only_the_archive_has_are_counted_with_their_jobs_and_delays() {
     cluster.create("t", &["--local-retention-age", "1s"]);
     cluster.create("later", &["--local-retention-age", "1s", "--set", "delivery.delay.enable=true"]);
     cluster.send_with(&["later", "--delay", "2d"], b"call back\n");
+
     // Each backup ends a segment.
     for _ in 0..2 {
         cluster.send_with(&["t"], &random_lines(100));
         cluster.json(&["backup"]);
     }
+
     leave_the_nodes("t", 200);
     leave_the_nodes("later", 1);
     cluster.refused(0, &["work", "t", "--max", "1", "--", "true"]);
@@ -161,6 +164,7 @@ fn on_a_terminal_a_destructive_change_needs_a_yes_and_a_harmless_one_does_not() 
         let unasked = Terminal::run(&cluster, &format!("channel configure t {flags}"));
         assert_eq!(unasked.answer("").1, Some(0), "{flags}");
     }
+
     assert_eq!(Terminal::run(&cluster, "channel configure t --retention-records 1").answer("y\n").1, Some(0));
     assert!(is_set(&cluster, "t", "retention.records") && !is_set(&cluster, "t", "cleanup.policy"));
     cluster.refused(1, &["channel", "configure", "t", "--partitions", "1", "--dry-run"]);

@@ -26,6 +26,7 @@ fn the_json_of_consume_makes_an_exact_copy() {
         json!({ "partition": 1, "offset": 0, "timestamp": "9000000000000000000 ms", "key": "", "value": "a\n\0ü", "headers": [] }),
         json!({ "partition": 1, "offset": 1, "timestamp": "1970-01-01T00:00:00Z", "key_base64": "/gA=", "value_base64": "gAo=", "headers": [] }),
     ];
+
     let lines = originals.each_ref().map(Value::to_string).join("\n");
     for channel in ["original", "copy"] {
         cluster.create(channel, &["--partitions", "2"]);
@@ -38,6 +39,7 @@ fn the_json_of_consume_makes_an_exact_copy() {
     cluster.create("narrow", &["--set", "message.timestamp.type=LogAppendTime"]);
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(lines.as_bytes()).unwrap();
+
     let refused = cluster
         .refused(1, &["produce", "narrow", "--format", "json", "--file", file.path().to_str().unwrap()]);
     assert!(refused.contains("line 3 is for partition 1") && refused.contains("new timestamps"), "{refused}");
@@ -58,6 +60,7 @@ fn a_whole_input_is_one_record_and_no_flag_is_ignored() {
     ] {
         assert!(cluster.refused(2, &["produce", "whole", "--format", flags[0], flags[1]]).contains("E3480"));
     }
+
     let record = cluster.json(&["consume", "whole"]);
     assert_eq!((&record["key"], &record["value"]), (&json!("k"), &json!("{\n}\n")));
 }
@@ -109,6 +112,7 @@ fn if_end_stores_all_lines_at_that_offset_or_none() {
         (Some(7), &2.into(), &"not_committed".into())
     );
     assert_eq!(append(&["--if-end", "0"], b"").1, Some(2), "it names no partition");
+
     let (deleted, _) = append(&["--partition", "1", "--if-end", "2", "--generation", "999"], b"");
     assert_eq!(deleted["code"], "E3117");
     // Story: the error said that the lines before the bad one were stored, and advised to send only the rest.

@@ -77,15 +77,18 @@ fn dead_letters_are_reported_and_listed_until_each_is_retried_or_discarded() {
     let health =
         cluster.wait_for(&["health"], "a notice", |health| health["findings"][0]["summary"] == summary);
     assert_eq!(health["level"], "healthy");
+
     let (text, exit_code) = cluster.printed(&["doctor"]);
     assert!(text.contains(summary) && exit_code == Some(0), "{text}");
     assert_eq!(number(&cluster.json(&["group", "list"]), "/share_groups/0/subscriptions/0/dead_letters"), 4);
+
     let listed = cluster.json(&["group", "dead-letters", "jobs", "--max", "2"]);
     let [_, second] = &listed["dead_letters"].as_array().unwrap()[..] else { panic!("{listed}") };
     assert_eq!(
         (number(&listed, "/total"), number(second, "/offset"), number(second, "/exit_code")),
         (4, 1, 65)
     );
+
     let (text, _) = cluster.printed(&of_record("dead-letters", "2"));
     assert!(
         text.contains(r"no \u{1b}[2Jc") && text.contains("rejected") && !text.contains('\u{1b}'),
@@ -98,6 +101,7 @@ fn dead_letters_are_reported_and_listed_until_each_is_retried_or_discarded() {
     for (command, offset) in [("retry", "1"), ("retry", "2"), ("discard", "1"), ("dead-letters", "1")] {
         assert!(cluster.refused(1, &of_record(command, offset)).contains("E3404"), "{command} {offset}");
     }
+
     assert!(cluster.refused(1, &["group", "retry", "jobs", "--channel", "dlq.jobs"]).contains("E3407"));
     cluster.refused(2, &["group", "discard", "jobs"]);
     assert_eq!(number(&cluster.json(&["group", "discard", "jobs", "--all"]), "/discarded"), 2);
@@ -114,6 +118,7 @@ fn a_retry_delivers_the_records_that_retention_has_removed_from_their_letters() 
     for job in 0..8 {
         cluster.send_with(&["jobs"], format!("{job} {}\n", "x".repeat(30_000)).as_bytes());
     }
+
     worked(&cluster, &[], r#"read -r job rest; [ "$job" -gt 1 ] || exit 65"#);
     cluster.wait_for(&["consume", "jobs", "--max", "1"], "retention", |first| {
         first["offset"].as_u64() > Some(1)
@@ -142,6 +147,7 @@ fn a_retry_fails_once_for_a_record_that_is_gone_and_the_verdict_shows_the_loss()
     );
     assert_eq!(worked(&cluster, &[], "cat"), "kept");
     assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/gone"), 0);
+
     let summary = "share group `jobs` has lost 1 job";
     cluster.wait_for(&["health"], "a notice", |health| health["findings"][0]["summary"] == summary);
 }
@@ -154,10 +160,12 @@ fn a_reset_that_one_queue_refuses_changes_no_other_queue() {
     cluster.create("first", &[]);
     cluster.create("jobs", &[]);
     cluster.send_with(&["first"], b"a\nb\n");
+
     let work_first = ["work", "first", "--group", "jobs", "--until-empty", "--", "cat"];
     assert_eq!(cluster.printed(&work_first), ("ab".to_owned(), Some(0)));
     cluster.send_with(&["jobs"], b"dead\n");
     worked(&cluster, &[], "exit 65");
+
     let describe = ["group", "describe", "jobs"];
     cluster.wait_for(&describe, "a dead letter", |group| group["dead_letters"] == 1);
     // Now only its letter has the retried job.
@@ -212,7 +220,8 @@ fn stopped_with_jobs() -> (Cluster, String) {
 
 #[test]
 fn an_import_brings_the_queue_along_and_delayed_records_still_wait() {
-    let ((_old, data), new) = (stopped_with_jobs(), Cluster::of(1));
+    let (_old, data) = stopped_with_jobs();
+    let new = Cluster::of(1);
 
     let (text, exit_code) = new.printed(&["import", "jobs", "--data-dir", &data]);
 
@@ -225,10 +234,12 @@ fn an_import_brings_the_queue_along_and_delayed_records_still_wait() {
 /// Regression: an import listed a group that it had not copied, and exited with 0. Later its JSON lacked the error.
 #[test]
 fn an_import_fails_while_a_consumer_group_has_the_name_of_its_share_group() {
-    let ((_old, data), new) = (stopped_with_jobs(), Cluster::of(1));
+    let (_old, data) = stopped_with_jobs();
+    let new = Cluster::of(1);
     let import = ["import", "jobs", "--data-dir", &data];
     new.create("other", &[]);
     new.json(&["group", "reset", "jobs", "--channel", "other", "--to", "0", "--apply"]);
+
     let (json, exit_code) = new.printed(&[import.as_slice(), &["--json"]].concat());
     assert!(json.contains(r#""error":"E3410"#) && json.contains(r#""outcome":"#), "{json}");
     assert_eq!(exit_code, Some(1));
@@ -240,11 +251,13 @@ fn an_import_fails_while_a_consumer_group_has_the_name_of_its_share_group() {
 /// Regression: the import of a killed node silently gave a channel the default settings, so its delayed records came at once.
 #[test]
 fn an_import_warns_if_no_checkpoint_has_the_settings_of_its_channel() {
-    let ((old, data), new) = (stopped_with_jobs(), Cluster::of(1));
+    let (old, data) = stopped_with_jobs();
+    let new = Cluster::of(1);
     old.configure("[checkpoint]\nseconds = 3600\n");
     old.up();
     old.create("young", &["--set", "delivery.delay.enable=true"]);
     old.send_with(&["young", "--delay", "1h"], b"later\n");
+
     let generation = number(&old.json(&["channel", "describe", "young"]), "/generation").to_string();
     old.kill(0);
 
@@ -305,6 +318,7 @@ fn a_command_that_cannot_start_is_no_failure_but_a_timeout_is_and_kills_all_its_
     cluster.send_with(&["jobs"], b"sooner\n");
     assert_eq!(worked(&cluster, &["--max", "1"], "cat"), "sooner");
     assert_eq!(number(&cluster.json(&["group", "describe", "jobs"]), "/delayed"), 1);
+
     let file = cluster.dir().join("later.txt");
     #[expect(clippy::disallowed_methods, reason = "the command reads a real file")]
     std::fs::write(&file, "later\n").unwrap();
@@ -320,12 +334,14 @@ fn a_worker_stops_when_nothing_reads_its_output() {
     cluster.create("jobs", &[]);
     cluster.send_with(&["jobs"], b"a\nb\nc\n");
     configure(&cluster, &[NO_BACK_OFF]);
+
     let (reader, unread) = std::io::pipe().unwrap();
     drop(reader);
     let mut with_json = cluster.command(&["work", "jobs", "--until-empty", "--json", "--", "cat"]);
     let socket = OwnedFd::from(UnixStream::pair().unwrap().0);
     let stopped = with_json.stderr(socket).output().unwrap();
     assert!(String::from_utf8_lossy(&stopped.stdout).contains("E3408") && stopped.status.code() == Some(1));
+
     let stopped =
         cluster.command(&["work", "jobs", "--until-empty", "--", "cat"]).stdout(unread).output().unwrap();
     assert!(String::from_utf8_lossy(&stopped.stderr).contains("E3408") && !stopped.status.success());
@@ -338,6 +354,7 @@ fn a_job_keeps_its_lock_across_a_failover_and_finishes_after_sigterm() {
     cluster.create("jobs", &[]);
     cluster.send_with(&["jobs"], b"long\nnext\n");
     configure(&cluster, &["share.record.lock.duration.ms=15000"]);
+
     // The job outlasts its lock, so it needs renewals at the new leader.
     let script = r#"until [ -e "$0/go" ] || [ ! -e "$0" ]; do sleep 0.05; done; sleep 16"#;
     let worker = cluster.follow(&[
@@ -352,6 +369,7 @@ fn a_job_keeps_its_lock_across_a_failover_and_finishes_after_sigterm() {
         script,
         cluster.text(),
     ]);
+
     cluster.wait_for(&["group", "describe", "jobs"], "one lock", |group| {
         group["locked"] == 1 && group["ready"] == 1
     });
@@ -384,6 +402,7 @@ fn the_example_accepts_retries_and_rejects() {
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     let mut lines: Vec<_> = str::from_utf8(&ran.stdout).unwrap().lines().collect();
     lines.sort_unstable();
+
     let expected = [
         "ada@example.com, delivery 1: accepted",
         "busy@example.com, delivery 1: released for a second",

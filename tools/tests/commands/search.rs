@@ -12,6 +12,7 @@ fn consume_searches_all_partitions_and_prints_whole_records() {
     let found =
         |flags: &[&str]| String::from_utf8(cluster.consume(&[&["searched"], flags].concat())).unwrap();
     send(&(0..200).map(|number| format!("order-{number},new\n")).collect::<String>(), "by=shop");
+
     let large = format!("large,{}\n", "x".repeat(1_500_000));
     send(&large, "by=shop");
     send("order-17,paid\n", "by=bank");

@@ -13,7 +13,8 @@ use crate::cluster::{Cluster, Kafka, eventually};
 
 /// Opens a transaction of `id` with two records in partition 0 of the channel `t`, and abandons it.
 pub(super) fn abandon(cluster: &Cluster, id: &str) {
-    let (mut kafka, transactional_id) = (Kafka::connect(cluster), Some(id.to_owned()));
+    let mut kafka = Kafka::connect(cluster);
+    let transactional_id = Some(id.to_owned());
     let init = Request::InitProducerId(InitProducerIdRequest {
         transactional_id: transactional_id.clone(),
         transaction_timeout_ms: 600_000,
@@ -24,9 +25,11 @@ pub(super) fn abandon(cluster: &Cluster, id: &str) {
         if run.error_code == ErrorCode::NONE { Ok(run) } else { Err(run.error_code) }
     });
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+
     for value in [b"x", b"y"] {
         assert_eq!(builder.push(TimestampMs(1), None, Some(value), &[]), Ok(Pushed::Taken));
     }
+
     let stamp =
         ProducerStamp { id: ProducerId(run.producer_id), epoch: run.producer_epoch, first_sequence: 0 };
     let records = Some(builder.build(Some(stamp)).unwrap().in_transaction().into_bytes());
@@ -48,6 +51,7 @@ fn an_abandoned_transaction_holds_consumers_back_until_an_operator_aborts_it() {
     cluster.send_with(&["t"], b"b\n");
     assert_eq!(cluster.consume(&["t", "--group", "g"]), b"a\n");
     assert!(cluster.refused(0, &["consume", "t"]).contains("an open transaction holds"));
+
     // Regression: a copy through `consume --json` lacked the acknowledged record b, and exited with 0.
     let copied = crate::cluster::output(&mut cluster.command(&["consume", "t", "--json"]));
     assert_eq!(copied.status.code(), Some(3), "{copied:?}");

@@ -368,9 +368,12 @@ fn under_timeout_a_job_finishes_and_only_a_later_signal_kills_it() {
     let mut wrapped = command(&["timeout", "1h"], &cluster, &[], "echo $$ >> pids; await go; sleep 2");
     let timeout = Service::spawn(wrapped.stderr(File::create(cluster.dir().join("errors")).unwrap()));
     started(&cluster, 1);
-    let (child, first) = (children(timeout.pid())[0], Instant::now());
+
+    let child = children(timeout.pid())[0];
+    let first = Instant::now();
     timeout.signal(Signal::ALARM);
     eventually("the stop begins", || lines(&cluster, "errors").concat().contains("stopping"));
+
     // On a loaded machine, the second in which signals count as one may be nearly over.
     if first.elapsed() < Duration::from_millis(400) {
         kill_process(child, Signal::TERM).unwrap();
@@ -401,6 +404,7 @@ fn a_dead_letter_has_the_exit_code_and_the_end_of_the_error_output() {
         ran.status.success() && ran.stderr.starts_with(written.as_bytes()),
         "the worker passes all of it on"
     );
+
     let letter = cluster.json(&["consume", "dlq.jobs"]);
     let header = |name: &str| {
         let mut headers = letter["headers"].as_array().unwrap().iter();
@@ -450,6 +454,7 @@ fn as_process_1_of_the_example_deployment_it_reaps_orphans_and_stops_on_sigterm(
     let arguments: Vec<&str> = serde_json::from_str(value_in(DEPLOYMENT, "args: ")).unwrap();
     let flags = flags_in(&arguments, value_in(DEPLOYMENT, "terminationGracePeriodSeconds: "));
     assert_eq!(value_in(DEPLOYMENT, "command: "), r#"["/usr/bin/tidelog"]"#);
+
     let cluster = cluster_with(b"a\n", &[]);
     let container = ["unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child"];
     let script = "(await orphans &); (await orphans &); echo $$ >> pids; await go; sleep 1";

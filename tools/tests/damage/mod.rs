@@ -15,7 +15,8 @@ use crate::cluster::{Cluster, flights, number, output, split_lines, tidelog};
 #[track_caller]
 fn segment(arguments: &[&str]) -> (Value, i32) {
     let output = output(tidelog().arg("segment").args(arguments).arg("--json"));
-    let (answer, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let answer = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     let answer = serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{error}: {answer}{errors}"));
     (answer, output.status.code().unwrap())
 }
@@ -86,7 +87,8 @@ type Expected = (PathBuf, Range<u64>, Option<Range<u64>>, &'static str);
 /// another channel.
 fn harm(files: &[PathBuf], foreign: &Path) -> Vec<Expected> {
     let joined = |frames: &[(Range<u64>, Range<u64>)]| {
-        let (first, last) = (frames.first().unwrap(), frames.last().unwrap());
+        let first = frames.first().unwrap();
+        let last = frames.last().unwrap();
         (first.0.start..last.0.end, Some(first.1.start..last.1.end))
     };
     let mut expected = Vec::new();
@@ -102,6 +104,7 @@ fn harm(files: &[PathBuf], foreign: &Path) -> Vec<Expected> {
         .filter(|(bytes, _)| bytes.start < sector.end && bytes.end > sector.start)
         .collect();
     change(&files[1], |content| content[at(sector.start)..at(sector.end)].fill(0));
+
     let (bytes, offsets) = joined(&touched);
     expected.push((files[1].clone(), bytes, offsets, ""));
 
@@ -111,12 +114,14 @@ fn harm(files: &[PathBuf], foreign: &Path) -> Vec<Expected> {
     expected.push((files[2].clone(), last.start..last.start + 100, Some(offsets), ""));
 
     let all = frames(&files[3]);
-    let (one, other) = (all[1].0.clone(), all[2].0.clone());
+    let one = all[1].0.clone();
+    let other = all[2].0.clone();
     change(&files[3], |content| {
         let swapped =
             [&content[at(other.start)..at(other.end)], &content[at(one.start)..at(one.end)]].concat();
         content[at(one.start)..at(other.end)].copy_from_slice(&swapped);
     });
+
     let (bytes, offsets) = joined(&all[1..=2]);
     expected.push((files[3].clone(), bytes, offsets, "belongs at byte"));
 
@@ -148,6 +153,7 @@ fn stopped_cluster(input: &[u8]) -> Cluster {
     let mut producer = cluster.produce("flights", "20");
     producer.feed(input);
     assert_eq!(producer.finish().1, Some(0));
+
     cluster.create("other", &[]);
     let file = cluster.dir().join("input");
     std::fs::write(&file, split_lines(input, 40).0).unwrap();
@@ -171,9 +177,11 @@ fn stopped_cluster(input: &[u8]) -> Cluster {
 fn damage_is_located_skipped_and_repaired_to_the_original_bytes() {
     let input = flights();
     let cluster = stopped_cluster(&input);
-    let (data, healthy) = (cluster.dir().join("node-0/data"), cluster.dir().join("node-1/data"));
+    let data = cluster.dir().join("node-0/data");
+    let healthy = cluster.dir().join("node-1/data");
     let before = segments(&data);
     assert_eq!(segment(&["verify", text(&data)]).1, 0);
+
     let (log, files) = log_with(&data, |files| files > 8);
     let (_, others) = log_with(&data, |files| files == 1);
 
@@ -187,10 +195,12 @@ fn damage_is_located_skipped_and_repaired_to_the_original_bytes() {
     // A server with the damaged directory serves all other records.
     cluster.up();
     cluster.wait_until("a served channel", |status| crate::cluster::high_watermark(status) == 2_000);
+
     let refused =
         output(tidelog().args(["segment", "repair", "--apply", text(&data), "--from", text(&healthy)]));
     assert_eq!(refused.status.code(), Some(1), "the directory of a running node is not repaired");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("E0207"));
+
     let mut lost: Vec<Range<u64>> = expected.iter().filter_map(|one| one.2.clone()).collect();
     lost.sort_by_key(|lost| lost.start);
     let mut from = 0;
@@ -207,6 +217,7 @@ fn damage_is_located_skipped_and_repaired_to_the_original_bytes() {
                 "--max",
                 &count,
             ]));
+
             let (until, _) = split_lines(&input, at(next.start));
             let skipped = if from == 0 { 0 } else { split_lines(&input, at(from)).0.len() };
             // The command may also read ahead into the damage.
@@ -221,6 +232,7 @@ fn damage_is_located_skipped_and_repaired_to_the_original_bytes() {
     assert_eq!(exit_code, 0, "{done:#}");
     assert!(segments(&data) == before, "the original bytes: {done:#}");
     assert_eq!(segment(&["verify", text(&data)]).1, 0);
+
     let (again, exit_code) = segment(&["repair", "--apply", text(&data), "--from", text(&healthy)]);
     assert_eq!(
         (again.get("steps"), exit_code),
@@ -244,6 +256,7 @@ fn a_copy_without_checkpoints_is_not_reported_as_intact(dir: &Path, log: &Path) 
         let file = file.unwrap();
         std::fs::copy(file.path(), copy.join(file.file_name())).unwrap();
     }
+
     let (verdict, exit_code) = segment(&["verify", text(&copy)]);
     assert_eq!((verdict.pointer("/damage/0"), exit_code), (None, 3), "{verdict:#}");
     assert_eq!(verdict.pointer("/not_judged/0/path"), Some(&Value::from(text(&copy))), "{verdict:#}");
@@ -303,10 +316,12 @@ fn a_file_that_is_no_segment_is_not_explained_as_a_sound_one() {
 #[test]
 fn copies_without_a_comparable_frame_are_not_equal() {
     let dir = tempfile::tempdir().unwrap();
-    let (one, other) = (dir.path().join("one.seg"), dir.path().join("other.seg"));
+    let one = dir.path().join("one.seg");
+    let other = dir.path().join("other.seg");
     std::fs::write(&one, golden_segment()).unwrap();
     std::fs::write(&other, golden_segment()).unwrap();
     assert_eq!(segment(&["compare", text(&one), text(&other)]).1, 0);
+
     change(&other, |bytes| bytes[80..].fill(0));
     let compared = output(tidelog().args(["segment", "compare", text(&one), text(&other)]));
     assert_eq!(compared.status.code(), Some(1));
@@ -321,6 +336,7 @@ fn a_dump_as_json_reports_damage_as_json() {
     let copy = dir.path().join("copy.seg");
     std::fs::write(&copy, golden_segment()).unwrap();
     change(&copy, |bytes| bytes[33] ^= 1);
+
     let dumped = output(tidelog().args(["segment", "dump", "--json", text(&copy)]));
     assert_eq!(dumped.status.code(), Some(1));
     assert!(!dumped.stdout.is_empty());
@@ -346,6 +362,7 @@ fn a_deep_comparison_finds_damage_despite_equal_chains(cluster: &Cluster, input:
     for file in &files[..4] {
         harm_in_use(file, 8_000);
     }
+
     let compared = output(&mut cluster.command(&["cluster", "compare"]));
     let said = String::from_utf8_lossy(&compared.stdout);
     assert!(compared.status.success() && said.contains("compared only chains"), "{said}");
@@ -354,6 +371,7 @@ fn a_deep_comparison_finds_damage_despite_equal_chains(cluster: &Cluster, input:
     let errors = String::from_utf8_lossy(&found.stderr);
     assert_eq!(found.status.code(), Some(1), "{errors}");
     assert!(errors.contains("E3250"), "{errors}");
+
     let answer: Value = serde_json::from_slice(&found.stdout).unwrap();
     assert_eq!(number(&answer, "/verified/damaged/0/node"), DAMAGED, "{answer}");
     cluster.wait_for(&["cluster", "compare", "--deep"], "whole replicas", |answer| {

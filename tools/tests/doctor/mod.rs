@@ -31,7 +31,8 @@ fn shell(command: &str) -> Command {
 
 /// The content of each file below `dir`.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let (mut found, mut waiting) = (BTreeMap::new(), vec![dir.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut waiting = vec![dir.to_owned()];
     while let Some(path) = waiting.pop() {
         match fs::read_dir(&path) {
             Ok(entries) => waiting.extend(entries.map(|entry| entry.unwrap().path())),
@@ -46,6 +47,7 @@ fn the_doctor_finds_the_damage_of_a_stopped_node_and_changes_nothing() {
     let cluster = Cluster::of(1);
     cluster.create("flights", &[]);
     cluster.send("flights", &flights());
+
     let data = cluster.dir().join("node-0/data");
     let examine = || doctor(tidelog().args(["doctor", "--json", "--data-dir"]).arg(&data));
     assert_eq!(kinds(&examine().0), ["directory_in_use"]);
@@ -61,6 +63,7 @@ fn the_doctor_finds_the_damage_of_a_stopped_node_and_changes_nothing() {
         }
         fs::write(path, bytes).unwrap();
     }
+
     let before = files(&data);
     let (damaged, exit_code) = examine();
 
@@ -98,11 +101,13 @@ fn the_doctor_offers_no_recovery_while_a_node_that_cannot_start_has_segments() {
     cluster.create("orders", &[]);
     cluster.send_with(&["orders"], b"paid\n");
     cluster.wait_until("all nodes have the record", |status| replicas_agree(status, 1));
+
     let data = |node: u64| cluster.dir().join(format!("node-{node}/data"));
     cluster.kill(1);
     cluster.kill(2);
     fs::remove_dir_all(data(1).join("identity")).unwrap();
     fs::remove_dir_all(data(2)).unwrap();
+
     let offers_recovery = |report: &Value| {
         let commands = report["findings"].as_array().unwrap().iter().map(|found| &found["next"]["command"]);
         commands.filter_map(Value::as_str).any(|command| command.contains(" cluster recover "))
@@ -129,6 +134,7 @@ fn a_refused_start_names_the_doctor_whose_command_then_helps() {
         let (_, command) = errors.trim_end().rsplit_once("to examine this node, run: ").expect(&errors);
         doctor(&mut shell(&format!("{command} --json"))).0
     };
+
     let config = fs::read_to_string(folder.join("config.toml")).unwrap();
     fs::write(folder.join("config.toml"), format!("colour = 1\n{config}")).unwrap();
     assert_eq!(kinds(&advised()), ["bad_configuration"]);
@@ -153,6 +159,7 @@ fn the_configuration_of_a_running_node_suffices_to_find_its_wrong_kafka_address(
     let config = cluster.dir().join("node-0/config.toml");
     let here = |words: &[&str]| doctor(tidelog().arg("--json").args(words).env("TIDELOG_CONFIG", &config));
     assert_eq!(here(&["health", "--wait", "60"]).1, Some(0));
+
     let (report, exit_code) = here(&["doctor"]);
     assert_eq!((kinds(&report), exit_code), (vec![], Some(0)), "{report}");
     let change = output(tidelog().args(["health", "--acknowledge", "1"]).env("TIDELOG_CONFIG", &config));
@@ -173,12 +180,15 @@ fn the_configuration_of_a_running_node_suffices_to_find_its_wrong_kafka_address(
 #[test]
 fn a_bundle_has_neither_records_nor_secrets() {
     let cluster = Cluster::with(1, &["--kafka-tls"]);
-    let (folder, bundle) = (cluster.dir().join("node-0"), cluster.dir().join("bundle.tar.gz"));
+    let folder = cluster.dir().join("node-0");
+    let bundle = cluster.dir().join("bundle.tar.gz");
     cluster.create("orders", &[]);
     cluster.send("orders", b"planted-value,b,c,d,e,f,g,h,i,planted-key\n");
+
     let password = cluster.dir().join("password");
     fs::write(&password, "planted-password").unwrap();
     cluster.json(&["user", "set", "alice", "--password-file", password.to_str().unwrap()]);
+
     let key = fs::read_to_string(cluster.dir().join("tls/node-0.key")).unwrap();
     let append = |name: &str, text: &str| {
         fs::write(folder.join(name), fs::read_to_string(folder.join(name)).unwrap() + text).unwrap();
@@ -195,15 +205,18 @@ fn a_bundle_has_neither_records_nor_secrets() {
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(fs::File::open(&bundle).unwrap()));
     let mut unpacked = BTreeMap::new();
     for entry in archive.entries().unwrap() {
-        let (mut entry, mut text) = (entry.unwrap(), String::new());
+        let mut entry = entry.unwrap();
+        let mut text = String::new();
         entry.read_to_string(&mut text).unwrap();
         unpacked.insert(entry.path().unwrap().strip_prefix("tidelog-bundle").unwrap().to_owned(), text);
     }
+
     for (name, text) in &unpacked {
         for secret in ["planted", key.lines().nth(1).unwrap()] {
             assert!(!text.contains(secret), "{} has {secret}", name.display());
         }
     }
+
     for (name, expected) in [
         ("doctor.json", "\"findings\""),
         ("health.json", "\"loss_budget\""),

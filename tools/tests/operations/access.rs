@@ -30,10 +30,12 @@ fn a_client_has_the_permissions_that_an_administrator_gives() {
     let app = client(&cluster, "app");
     cluster.create("orders", &[]);
     cluster.create("salaries", &[]);
+
     let channels = |listed: &Value| listed["channels"].as_array().map(Vec::len);
     assert_eq!(channels(&app.json(&["channel", "list"])), Some(0));
     // The list once blamed the coordinators for the missing permission on the cluster.
     app.wait_for(&["group", "list"], "each coordinator is elected", |listed| listed["complete"] == true);
+
     let refused = app.refused(1, &["consume", "orders", "--until-end"]);
     assert!(refused.contains("E3107") && refused.contains("permission"), "{refused}");
     assert!(app.refused(1, &["acl", "add", "client:app", "all", "cluster"]).contains("E2270"));
@@ -77,6 +79,7 @@ fn a_node_that_is_cut_off_serves_only_administrators() {
     let app = client(&cluster, "app");
     cluster.create("flights", &[]);
     cluster.json(&["acl", "add", "client:app", "read", "channel:flights"]);
+
     let line = b"a,b,c,d,e,f,g,h,i,paid\n";
     cluster.send("flights", line);
     cluster.wait_until("all replicas have the record", |status| replicas_agree(status, 1));
@@ -86,6 +89,7 @@ fn a_node_that_is_cut_off_serves_only_administrators() {
     cluster.kill(1);
     cluster.kill(2);
     eventually("the node is cut off", || cluster.log(0).contains("E1273"));
+
     let refused = output(&mut app.command(&read));
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.stdout.is_empty() && errors.contains("cannot confirm"), "no denial: {errors}");
@@ -110,6 +114,7 @@ fn users_are_added_listed_and_removed() {
     let cluster = Cluster::of(1);
     let password = cluster.dir().join("password");
     std::fs::write(&password, "open sesame\n").unwrap();
+
     let added = cluster.json(&["acl", "add", "user:alice", "all", "channel:*"]);
     assert!(added["warning"].as_str().is_some_and(|warning| warning.contains("tidelog user set alice")));
     let set = ["user", "set", "alice", "--password-file", password.to_str().unwrap()];
@@ -126,6 +131,7 @@ fn users_are_added_listed_and_removed() {
     );
     assert!(cluster.refused(1, &["user", "remove", "alice"]).contains("E3271"));
     assert!(cluster.refused(1, &["user", "set", "bob"]).contains("E3270"), "there is no terminal");
+
     std::fs::write(&password, "\n").unwrap();
     assert!(cluster.refused(1, &set).contains("E3270"));
     assert!(!cluster.log(0).contains("sesame"));
@@ -138,16 +144,20 @@ fn kafka_clients_of_a_local_cluster_must_use_tls_if_it_was_created_so() {
     let properties = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
     let value = |key: &str| properties.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     assert_eq!(value("security.protocol"), Some("SASL_SSL"));
+
     // Regression: librdkafka 2.16.2 hashes keys with CRC32 by default, so Python and curl sent one key to two partitions.
     assert_eq!(value("partitioner"), Some("murmur2_random"));
     // Regression: librdkafka waited for a minute after the machine of its leader went silent.
     assert_eq!(value("socket.timeout.ms"), Some("2500"));
+
     // Regression: with that timeout and a quota, librdkafka 2.16.2 stored 2,000 records as 3,584.
     assert_eq!(value("enable.idempotence"), Some("true"));
     assert!(std::fs::read(value("ssl.ca.location").unwrap()).unwrap().starts_with(b"-----BEGIN"));
+
     let mut stream = eventually("a connection", || TcpStream::connect(value("bootstrap.servers").unwrap()));
     // A request for the versions of all APIs, which needs no login.
     stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff]).unwrap();
+
     let mut answer = Vec::new();
     // The node may reset the connection.
     drop(stream.read_to_end(&mut answer));
@@ -163,6 +173,7 @@ fn a_client_of_the_dead_letter_channel_has_no_effect_on_retries() {
     let shop = client(&cluster, "shop");
     let work = |script| cluster.printed(&["work", "payments", "--until-empty", "--", "sh", "-c", script]);
     cluster.create("payments", &[]);
+
     let id =
         format!("topic.id={}", cluster.json(&["channel", "list"])["channels"][0]["uuid"].as_str().unwrap());
     cluster.send_with(&["payments"], b"pay-17\npay-18\n");
@@ -172,6 +183,7 @@ fn a_client_of_the_dead_letter_channel_has_no_effect_on_retries() {
         channel["error"].is_null()
     });
     assert!(shop.refused(1, &["group", "retry", "payments"]).contains("permission"));
+
     let first = ["group", "retry", "payments", "--channel", "payments", "--partition", "0", "--offset", "0"];
     assert_eq!(cluster.json(&first)["retried"], 1);
     assert_eq!(work("cat"), ("pay-17".to_owned(), Some(0)));

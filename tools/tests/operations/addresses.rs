@@ -26,6 +26,7 @@ fn nodes_that_all_moved_find_each_other_by_host_name() {
     let input = flights();
     cluster.create("flights", &["--segment-bytes", "64KiB"]);
     cluster.send("flights", &input);
+
     let down = cluster.down();
     for node in 0..3 {
         assert_eq!(down.pointer(&format!("/nodes/{node}/outcome")).unwrap(), "stopped", "{down}");
@@ -41,6 +42,7 @@ fn nodes_that_all_moved_find_each_other_by_host_name() {
         }
         text
     };
+
     rewrite(&cluster.dir().join("cluster.toml"), moved);
     rewrite(&cluster.dir().join("client.toml"), moved);
     for node in 0..3 {
@@ -67,6 +69,7 @@ fn commands_report_that_the_cluster_is_stopped() {
     // A server that exits at once leaves the files of a stopped cluster.
     let created = output(tidelog().args(["up", "--dir", text, "--tidelogd", "/bin/false"]));
     assert_eq!(created.status.code(), Some(1));
+
     let in_dir =
         ["add-node", "remove-node 0", "replace-node 0"].map(|line| format!("cluster {line} --dir {text}"));
     let with_profile = [
@@ -81,6 +84,7 @@ fn commands_report_that_the_cluster_is_stopped() {
         "cluster compare",
         "cluster rebalance",
     ];
+
     let profile = dir.path().join("client.toml");
     let lines: Vec<&str> = in_dir.iter().map(String::as_str).chain(with_profile).collect();
     let start = |line: &&str| {
@@ -89,6 +93,7 @@ fn commands_report_that_the_cluster_is_stopped() {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     };
     let commands: Vec<_> = lines.iter().map(start).collect();
+
     for (line, command) in lines.iter().zip(commands) {
         let refused = command.wait_with_output().unwrap();
         let errors = String::from_utf8_lossy(&refused.stderr);
@@ -101,6 +106,7 @@ fn commands_report_that_the_cluster_is_stopped() {
     for from in [&profile, &dir.path().join("tls")] {
         assert!(output(Command::new("cp").arg("-a").arg(from).arg(elsewhere.path())).status.success());
     }
+
     let profile = elsewhere.path().join("client.toml");
     let refused = output(tidelog().arg("--profile").arg(profile).arg("status"));
     let errors = String::from_utf8_lossy(&refused.stderr);
@@ -118,11 +124,13 @@ fn the_node_of_another_cluster_does_not_pass_for_ours() {
     let config = std::fs::read_to_string(first.dir().join("node-0/config.toml")).unwrap();
     let base_port = config.lines().find_map(|line| line.strip_prefix("base_port = ")).unwrap();
     let dir = tempfile::tempdir().unwrap();
+
     // The second cluster is created while the ports are free. Its server exits at once.
     first.down();
     let create = ["up", "--nodes", "1", "--base-port", base_port, "--tidelogd", "/bin/false"];
     assert_eq!(output(tidelog().args(create).arg("--dir").arg(dir.path())).status.code(), Some(1));
     first.up();
+
     for command in [&["up"][..], &["restart-node", "--node", "0"]] {
         let ended = output(tidelog().args(command).arg("--dir").arg(dir.path()));
         let errors = String::from_utf8_lossy(&ended.stderr);

@@ -27,6 +27,7 @@ fn a_cluster_is_restored_after_the_loss_of_all_nodes() {
     cluster.create("flights", &["--local-retention-age", "1s"]);
     cluster.send("flights", &records);
     cluster.json(&["cursor", "set", "flights", "billing", "700"]);
+
     let backup = cluster.json(&["backup"]);
     assert_eq!(number(&backup, "/partitions/0/archived"), 2_000, "{backup}");
 
@@ -41,6 +42,7 @@ fn a_cluster_is_restored_after_the_loss_of_all_nodes() {
     let mistake = b"a mistake,,,,,,,,,key\n";
     cluster.send("flights", mistake);
     cluster.json(&["backup"]);
+
     let restored = cluster.json(&earlier);
     assert!(cluster.consume(&["earlier", "--until-end"]) == records, "{restored}");
     let records = [records.as_slice(), mistake].concat();
@@ -67,6 +69,7 @@ fn a_restore_leaves_a_channel_alone_that_has_older_records_than_the_archive() {
     let cluster = Cluster::with(1, &["--archive", &url]);
     cluster.create("flights", &[]);
     cluster.send("flights", &records);
+
     // The archive gets a checkpoint with the end of the log, but no segment: the only one has not ended.
     cluster.json(&["cursor", "set", "flights", "billing", "700"]);
     let is_archived = |name: &[u8]| has_checkpoint_with(store.path(), name);

@@ -28,6 +28,7 @@ pub(super) fn objects(folder: &Path, part: &str) -> Vec<PathBuf> {
             found.push(path);
         }
     }
+
     found.sort();
     found
 }
@@ -52,6 +53,7 @@ fn state(cluster: &Cluster) -> Vec<String> {
             ["0", "1"].map(|partition| text(&["consume", channel, "--until-end", "--partition", partition]));
         format!("{retention} {of_partition:?}")
     };
+
     let committed = cluster
         .json(&["group", "describe", "billing"])
         .pointer("/partitions/0/committed")
@@ -86,6 +88,7 @@ fn each_backup_returns_the_whole_state_of_its_moment() {
             "--apply",
         ]);
     };
+
     old.create("orders", &[]);
     old.send("orders", &records(0..100));
     old.json(&["acl", "add", "client:former", "read", "channel:orders"]);
@@ -100,6 +103,7 @@ fn each_backup_returns_the_whole_state_of_its_moment() {
     old.json(&["acl", "remove", "client:former", "all", "channel:orders"]);
     move_readers("90");
     assert!(old.refused(1, &["backup", "--name", "monday"]).contains("E1255"));
+
     let name = old.json(&["backup"])["name"].as_str().unwrap().to_owned();
     let newest = state(&old);
     assert!(monday.iter().zip(&newest).all(|(then, now)| then != now), "{monday:?}");
@@ -124,6 +128,7 @@ fn a_backup_keeps_trimmed_records_and_is_not_verified_without_them() {
         cluster.send("orders", &records(numbers));
         cluster.json(&["backup", "--name", name, "--keep", "30d"]);
     }
+
     cluster.json(&["backup", "delete", "b"]);
     cluster.json(&["channel", "trim", "orders", "--to", "200"]);
     cluster.send("orders", &records(200..300));
@@ -135,16 +140,20 @@ fn a_backup_keeps_trimmed_records_and_is_not_verified_without_them() {
     assert!(cluster.consume(&["copy", "--until-end"]) == records(0..100));
     cluster.json(&["restore", "--channel", "orders", "--as", "newest"]);
     assert!(cluster.consume(&["newest", "--until-end"]) == records(200..300));
+
     let described = cluster
         .wait_for(&["channel", "describe", "orders"], "the leader answers", |it| it["starts"][0].is_object());
     let starts = &described["starts"][0];
     assert_eq!(starts["log"], json!({ "offset": 200, "held_by": "retention", "name": null }));
     assert_eq!(starts["archive"], json!({ "offset": 0, "held_by": "backup", "name": "a" }));
+
     let listed = cluster.json(&["backup", "list"]);
-    let (a, c) = (&listed["backups"][0], &listed["backups"][1]);
+    let a = &listed["backups"][0];
+    let c = &listed["backups"][1];
     let bytes = std::fs::read(&objects(store.path(), "/pieces/1/0/")[0]).unwrap().len();
     assert!(a["bytes"] == bytes && a["exclusive_bytes"] == bytes && a["expires"].is_string(), "{a}");
     assert!(c["bytes"] != 0 && c["exclusive_bytes"] == 0 && c["expires"].is_null(), "{c}");
+
     cluster.send("orders", &records(300..301));
     let refused = incomplete(&cluster, &["--backup", "c", "--channel", "orders"]);
     assert!(refused["missing"][0].as_str().unwrap().contains("E3279"), "the original has more: {refused}");
@@ -154,6 +163,7 @@ fn a_backup_keeps_trimmed_records_and_is_not_verified_without_them() {
     let restored = incomplete(&cluster, &["--backup", "a", "--channel", "orders", "--as", "empty"]);
     assert_eq!(restored["partitions"][0]["lost"], json!([[0, 100]]), "{restored}");
     cluster.down();
+
     let listed = cluster.json(&["backup", "list", "--from", &url]);
     let missing = |backup: usize| &listed["backups"][backup]["partitions"][0]["missing"];
     assert_eq!((missing(0), missing(1)), (&json!([[0, 100]]), &json!([])), "{listed}");
@@ -171,8 +181,10 @@ fn a_lost_object_costs_only_its_own_records() {
         old.json(&["cursor", "set", "orders", "reader", &(start + 100).to_string()]);
         old.json(&["backup", "--name", name]);
     }
+
     drop(old);
-    let (pieces, manifests) = (objects(store.path(), "/pieces/"), objects(store.path(), "/logs/"));
+    let pieces = objects(store.path(), "/pieces/");
+    let manifests = objects(store.path(), "/logs/");
     let whole = std::fs::read(&pieces[1]).unwrap();
     std::fs::write(&pieces[1], vec![b'!'; whole.len()]).unwrap();
     std::fs::remove_file(&manifests[2]).unwrap();
@@ -189,11 +201,13 @@ fn a_lost_object_costs_only_its_own_records() {
         );
         assert!(new.consume(&["orders", "--until-end"]) == [records(0..100), records(300..400)].concat());
     }
+
     assert_eq!(
         number(&new.json(&["cursor", "get", "orders", "reader"]), "/offset"),
         400,
         "not beyond the end"
     );
+
     // Regression: a segment with such a gap passed the upload, but no download and no snapshot.
     new.json(&["backup"]);
     new.json(&["restore", "--channel", "orders", "--as", "again"]);
@@ -219,6 +233,7 @@ fn a_lost_piece_costs_only_its_part_of_a_segment() {
     old.send("large", &lines);
     old.json(&["backup"]);
     drop(old);
+
     let pieces = objects(store.path(), "/pieces/");
     assert_eq!(pieces.len(), 3);
     let lines: Vec<&[u8]> = lines.split_inclusive(|byte| *byte == b'\n').collect();
@@ -229,6 +244,7 @@ fn a_lost_piece_costs_only_its_part_of_a_segment() {
         std::fs::remove_file(&piece).unwrap();
         let listed = new.json(&["backup", "list", "--from", &url]);
         assert_eq!(listed["backups"][0]["partitions"][0]["missing"], json!([[0, 2_600]]), "{listed}");
+
         let restored = incomplete(&new, &["--from", &url, "--channel", "large", "--as", name]);
         let [from, to] = [0, 1]
             .map(|end| usize::try_from(number(&restored, &format!("/partitions/0/lost/0/{end}"))).unwrap());
@@ -245,9 +261,11 @@ fn a_cluster_that_is_bootstrapped_again_leaves_the_archive_of_its_predecessor_al
     let (cluster, _store, url) = archived_cluster();
     cluster.create("payments", &[]);
     cluster.send("payments", &records(0..100));
+
     let first = cluster.json(&["backup"])["cluster"].as_str().unwrap().to_owned();
     assert!(cluster.refused(1, &["restore", "--from", &url]).contains("E3284"), "its own is no predecessor");
     cluster.down();
+
     let node = cluster.dir().join("node-0");
     std::fs::remove_dir_all(node.join("data")).unwrap();
     std::fs::remove_file(cluster.dir().join("cluster.toml")).unwrap();
@@ -281,6 +299,7 @@ fn archived_records_of_an_unknown_channel_are_named_and_can_be_restored() {
     old.send("late", &records(0..100));
     old.json(&["backup", "--name", "late"]);
     drop(old);
+
     let newer = ["/groups/0/", "/backups/late/", "/coverage/"]
         .into_iter()
         .flat_map(|part| objects(store.path(), part));
@@ -302,14 +321,17 @@ fn a_restore_sets_no_default_that_changes_an_existing_channel() {
     old.configure_channel("debug.*", &["--retention-age", "1d"]);
     old.configure_channel("logs.*", &["--set", "max.message.bytes=65536"]);
     old.configure_channel("logs.audit*", &["--retention-age", "none"]);
+
     let channels = ["logs.app", "logs.audit"];
     for channel in channels {
         old.create(channel, &[]);
         old.send(channel, &records(0..10));
     }
+
     old.json(&["backup"]);
     let new = Cluster::of(1);
     new.create("logs.kept", &[]);
+
     let before = new.json(&["channel", "describe", "logs.kept"])["settings"].clone();
     for attempt in ["first", "repeated"] {
         let missing = incomplete(&new, &["--from", &url])["missing"].clone();
@@ -342,6 +364,7 @@ fn a_copy_keeps_the_retention_that_its_source_had_by_prefix() {
     for _attempt in ["first", "repeated"] {
         cluster.json(&["restore", "--backup", "night", "--channel", "ledger.eu", "--as", "copy"]);
     }
+
     let described = cluster.json(&["channel", "describe", "copy"]);
     let settings = described["settings"].as_array().unwrap();
     let retention = settings.iter().find(|setting| setting["name"] == "retention.ms").unwrap();
@@ -358,6 +381,7 @@ fn a_deleted_channel_is_not_verified_without_its_last_records() {
     cluster.json(&["backup"]);
     cluster.send("orders", &records(100..150));
     cluster.delete("orders");
+
     // Nor may a checkpoint from before the deletion, which the archive has for up to a minute.
     incomplete(&cluster, &["--channel", "orders", "--as", "at-once"]);
     cluster.json(&["backup"]);
@@ -375,11 +399,13 @@ fn trimmed_records_do_not_return_with_a_channel_whose_deletion_is_half_archived(
         old.send(name, &records(0..100));
         old.json(&["channel", "trim", name, "--to", to]);
     }
+
     old.json(&["backup", "--name", "early"]);
     old.delete("orders");
     old.delete("emptied");
     old.json(&["backup", "--name", "late"]);
     drop(old);
+
     let newer = ["/groups/0/", "/backups/late/", "/coverage/"]
         .into_iter()
         .flat_map(|part| objects(store.path(), part));
@@ -401,6 +427,7 @@ fn a_restore_names_the_wanted_records_of_a_batch_that_until_divides() {
     cluster.send("orders", &records(0..100));
     cluster.send("orders", &records(100..200));
     cluster.json(&["backup"]);
+
     let restored = incomplete(&cluster, &["--channel", "orders", "--as", "copy", "--until", "125"]);
     let end = u32::try_from(number(&restored, "/partitions/0/offsets/1")).unwrap();
     let expected = format!("the records {end}..125: their batch reaches beyond --until");
@@ -418,6 +445,7 @@ fn a_stray_log_start_in_the_archive_costs_no_record() {
         old.send("orders", &records(numbers));
         old.json(&["backup", "--name", name]);
     }
+
     drop(old);
     let stray = objects(store.path(), "/logs/")[0].with_file_name(format!("{:020}.start", 150));
     std::fs::write(stray, "Retention or a trim has removed the records below this offset.\n").unwrap();
@@ -438,6 +466,7 @@ fn an_unknown_channel_does_not_fail_the_restore_of_another_one() {
         old.send(name, &records(0..100));
         old.json(&["backup", "--name", name]);
     }
+
     drop(old);
     let newer = ["/groups/0/", "/backups/late/", "/coverage/"]
         .into_iter()
@@ -470,6 +499,7 @@ fn a_restore_until_a_point_below_the_log_start_is_not_verified() {
     cluster.json(&["channel", "trim", "orders", "--to", "100"]);
     cluster.send("orders", &records(100..200));
     cluster.json(&["backup"]);
+
     for (until, end) in [("50", 50), ("1h", 100)] {
         let restored = incomplete(&cluster, &["--channel", "orders", "--as", until, "--until", until]);
         assert_eq!(restored["partitions"][0]["removed"], json!([[0, end]]), "{restored}");

@@ -56,19 +56,23 @@ fn adapted(mut text: String, changes: &[(&str, &str)]) -> String {
 fn a_node_without_a_configuration_grows_to_three_and_can_be_replaced() {
     let dir = Sandbox::default();
     let base_port = dir.base_port().to_string();
-    let (data, first) = (dir.path().join("data"), dir.path().join("node-0"));
+    let data = dir.path().join("data");
+    let first = dir.path().join("node-0");
     let bare = start_server(&["--base-port", &base_port, "--data-dir", data.to_str().unwrap()]);
     let profile = Profile(data.join("client.toml"));
     profile.create("flights", &[]);
+
     let ca = data.join("tls");
     let folders: Vec<_> = (1..3).map(|node| dir.path().join(format!("node-{node}"))).collect();
     for folder in &folders {
-        let (folder, ca) = (folder.to_str().unwrap(), ca.to_str().unwrap());
+        let folder = folder.to_str().unwrap();
+        let ca = ca.to_str().unwrap();
         let add = ["cluster", "add-node", "--node-dir", folder, "--ca", ca, "--base-port", &base_port];
         let added = profile.json(&add);
         let warning = added.pointer("/warning").and_then(Value::as_str).unwrap_or_default();
         assert!(warning.contains("grow.md"), "{added}");
     }
+
     let status = until_stable(&profile, 3);
     until_equal(&profile, 1);
     // The first node's profile reaches the cluster without that node.
@@ -80,9 +84,11 @@ fn a_node_without_a_configuration_grows_to_three_and_can_be_replaced() {
     for from in [&ca, &profile.0] {
         assert!(output(Command::new("cp").arg("-a").arg(from).arg(&first)).status.success());
     }
+
     drop(bare);
     let profile = Profile(first.join("client.toml"));
     profile.create("afterwards", &[]);
+
     let text = |pointer: &str| status.pointer(pointer).and_then(Value::as_str).unwrap();
     let text = adapted(
         configuration(0),
@@ -93,6 +99,7 @@ fn a_node_without_a_configuration_grows_to_three_and_can_be_replaced() {
             ("127.0.0.1:7621", text("/nodes/2/peer")),
         ],
     );
+
     let config = first.join("config.toml");
     std::fs::write(&config, text).unwrap();
     let config = config.to_str().unwrap();
@@ -128,6 +135,7 @@ fn a_node_on_another_address_joins_with_the_configuration_of_the_page() {
     for holder in [["--node", "0"], ["--node", "1"], ["--client", "client"]] {
         certs(&[&["issue"][..], &holder].concat());
     }
+
     let base = dir.base_port();
     let port = |place: u16| (base + place).to_string();
     let ports = [("7400", port(0)), ("7401", port(1)), ("7411", port(11)), ("7413", port(13))];
@@ -148,9 +156,11 @@ fn a_node_on_another_address_joins_with_the_configuration_of_the_page() {
         std::fs::write(&path, text).unwrap();
         path
     };
-    let (first_config, joining) = (write("node-0.toml", &first_config), write("node-1.toml", &joining));
+    let first_config = write("node-0.toml", &first_config);
+    let joining = write("node-1.toml", &joining);
     let profile = Profile(write("client.toml", &profile));
     let _first = start_server(&["--config", first_config.to_str().unwrap(), "--bootstrap"]);
+
     profile.create("flights", &[]);
     let _second = start_server(&["--config", joining.to_str().unwrap(), "--join"]);
     let status = until_stable(&profile, 2);

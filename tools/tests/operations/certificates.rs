@@ -24,6 +24,7 @@ fn a_new_certificate_needs_no_restart_and_an_invalid_one_is_ignored() {
     };
     issue("0");
     cluster.signal(0, Signal::HUP);
+
     let status = cluster.wait_for(&look, "the new certificate is in use", |status| {
         expires(status).is_some_and(|end| end != "never")
     });

@@ -39,7 +39,8 @@ fn change(cluster: &Cluster, arguments: &[&str]) -> Value {
 /// restore lacked the records of its partitions.
 #[test]
 fn an_added_node_archives_like_the_others_and_a_restore_takes_no_address_over() {
-    let ((_store, url), records) = (store(), flights());
+    let (_store, url) = store();
+    let records = flights();
     let cluster = Cluster::configured(1, &format!("[archive]\nurl = {url:?}\n"));
     cluster.add_node();
     cluster.add_node();
@@ -62,10 +63,13 @@ fn an_added_node_archives_like_the_others_and_a_restore_takes_no_address_over() 
 
 #[test]
 fn an_administrator_sets_and_reverts_the_archive_and_mistakes_change_nothing() {
-    let ((_first, url), (_second, other)) = (store(), store());
+    let (_first, url) = store();
+    let (_second, other) = store();
     let cluster = Cluster::configured(1, "[access]\nadmins = [\"client:client\"]\n");
-    let (set_first, set_other) = (format!("archive.url={url}"), format!("archive.url={other}"));
+    let set_first = format!("archive.url={url}");
+    let set_other = format!("archive.url={other}");
     assert!(cluster.refused(1, &config(&["revert"])).contains("E2804"));
+
     change(&cluster, &["set", &set_first]);
     change(&cluster, &["set", &set_other]);
     assert_eq!(rows(&cluster.json(&config(&["revert"])), "archive.url"), [(url.as_str(), "cluster", 1)]);
@@ -76,6 +80,7 @@ fn an_administrator_sets_and_reverts_the_archive_and_mistakes_change_nothing() {
     cluster.wait_for(&["channel", "describe", "flights"], "only the archive has the records", |described| {
         described["starts"][0]["nodes"]["offset"] == 2_000
     });
+
     let before = cluster.json(&SHOW);
     let mistakes = [
         ("archive.ulr=s3://logs", "did you mean `archive.url`"),
@@ -87,6 +92,7 @@ fn an_administrator_sets_and_reverts_the_archive_and_mistakes_change_nothing() {
         (set_other.as_str(), "E2802"),
         ("archive.url=", "E2802"),
     ];
+
     for (mistake, reason) in mistakes {
         let refused = cluster.refused(1, &config(&["set", mistake]));
         assert!(refused.contains(reason) && !refused.contains("sesame"), "{refused}");
@@ -111,11 +117,13 @@ fn an_added_node_with_other_administrators_and_without_a_secret_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let password = folder.path().join("password");
     std::fs::write(&password, "sesame\n").unwrap();
+
     let login = format!("user = \"reader\"\npassword_file = \"{}\"", password.display());
     let keys =
         format!("access.admins = [\"client:*\"]\n[schemas]\nregistry = \"http://127.0.0.1:1\"\n{login}\n");
     let cluster = Cluster::configured(1, &keys);
     cluster.add_node();
+
     let health = cluster.wait_for(&["health"], "both findings", |health| {
         finding(health, "settings_differ").and(finding(health, "setting_unusable")).is_some()
     });
@@ -175,6 +183,7 @@ fn a_restore_from_an_archive_that_the_cluster_has_left_does_not_succeed() {
     let away = store.path().with_extension("away");
     std::fs::rename(store.path(), &away).unwrap();
     change(&cluster, &["set", "archive.url="]);
+
     let log = cluster.dir().join("node-0/log");
     tidelog_testkit::eventually("a failed attempt", || {
         std::fs::read_to_string(&log).unwrap().contains("cannot mark the previous archive")

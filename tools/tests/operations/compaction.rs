@@ -29,6 +29,7 @@ fn records(profile: &Profile, node: &str) -> Records {
         }
         Err(format!("{}{}", String::from_utf8_lossy(&consumed.stderr), profile.logs()))
     });
+
     let lines = printed.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let record = |line: &[u8]| {
         let record: Value = serde_json::from_slice(line).unwrap();
@@ -93,12 +94,14 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     // The removal of a tombstone takes a dozen passes. With the default of 5 s, that is as long as a test waits.
     let cluster = Cluster::configured(3, "[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
     cluster.create("carriers", &COMPACTED);
+
     let flights = flights();
     let nodes = ["0", "1", "2"];
     // In three parts, so that the later ones replace records in segments that were compacted before.
     let (first, rest) = split_lines(&flights, 700);
     cluster.send("carriers", first);
     wait_for_records(&cluster, &nodes, &last_flights(first));
+
     let offset = number(&cluster.send("carriers", rest), "/first_offset");
     let mut expected = last_flights(&flights);
     for (_, _, at) in &mut expected {
@@ -122,15 +125,18 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     cluster.configure(&format!("[archive]\nurl = \"{url}\"\n"));
     cluster.up();
     cluster.json(&["backup"]);
+
     // The nodes may still compact the marks, and the archive keeps them.
     let kept = |cluster: &Cluster| without_marks(records(cluster, "0"));
     let archived = kept(&cluster);
     assert_eq!(archived, expected);
+
     // Also if only the archive has the old records, whose segments often end with removed ones.
     let keep_new = ["--set", "cleanup.policy=compact,delete", "--local-retention-age", "1s"];
     cluster.configure_channel("carriers", &keep_new);
     wait_for_removal(&cluster, archived.last().unwrap().2);
     assert_eq!(kept(&cluster), archived);
+
     drop(cluster);
     let cluster = Cluster::start();
     let restored = cluster.json(&["restore", "--from", &url]);

@@ -30,6 +30,7 @@ fn an_operator_moves_a_consumer_group() {
         assert_eq!(number(&group, "/lag"), lag, "after a reset to {to}: {group}");
         assert_eq!(number(&group, "/partitions/0/end"), 2_000);
     }
+
     let listed = cluster.wait_for(&["group", "list"], "the lag is measured", |listed| {
         listed["groups"][0]["lag"] == 2_000 && listed["groups"][0]["lag_seconds"].is_u64()
     });
@@ -37,6 +38,7 @@ fn an_operator_moves_a_consumer_group() {
     let group =
         json!({ "group": "billing", "state": "Empty", "members": 0, "lag": 2_000, "lag_seconds": seconds });
     assert_eq!(listed["groups"], json!([group]));
+
     cluster.json(&["group", "delete", "billing"]);
     let refused = cluster.refused(1, &["group", "delete", "billing"]);
     assert!(refused.contains("E3274"), "{refused}");

@@ -36,6 +36,7 @@ pub(super) fn embedded(dir: &Path, batches: u64, start: u64) {
     let log = LogId { generation: Generation(1), partition: Partition(0) };
     let (log, _) =
         engine.open_log(log, LogConfig { segment_bytes: 1 << 16, ..LogConfig::default() }).unwrap();
+
     for number in 0..batches {
         let text = number.to_string();
         let first_sequence = i32::try_from(number * 3).unwrap();
@@ -45,6 +46,7 @@ pub(super) fn embedded(dir: &Path, batches: u64, start: u64) {
             log.sync().unwrap();
         }
     }
+
     log.sync().unwrap();
     log.trim(Offset(start)).unwrap();
 }
@@ -55,24 +57,30 @@ pub(super) fn embedded(dir: &Path, batches: u64, start: u64) {
 fn an_embedded_log_becomes_a_channel_with_the_same_chain() {
     let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
-    let (data, other) = (dir.path().join("data"), dir.path().join("other"));
+    let data = dir.path().join("data");
+    let other = dir.path().join("other");
     std::fs::create_dir(&data).unwrap();
     std::fs::create_dir(&other).unwrap();
     embedded(&data, 100, 0);
     embedded(&other, 101, 0);
+
     let import = ["import", "embedded", "--data-dir", data.to_str().unwrap()];
-    let (first, chain) = (cluster.json(&import), "/partitions/0/chain");
+    let first = cluster.json(&import);
+    let chain = "/partitions/0/chain";
     let state = |imported: &Value| {
         [0, 1]
             .map(|at| number(imported, &format!("/partitions/0/offsets/{at}")))
             .map(|offset| (offset, number(imported, "/partitions/0/resumed_at")))
     };
+
     assert_eq!(state(&first), [(0, 0), (300, 0)], "{first}");
     let compared = first.pointer("/partitions/0/compared").and_then(Value::as_array);
     assert_eq!(compared.map(Vec::len), Some(3), "{first}");
+
     let again = cluster.json(&import);
     assert_eq!(state(&again), [(0, 300), (300, 300)], "{again}");
     assert_eq!(first.pointer(chain), again.pointer(chain));
+
     // The longer log begins with the same batches, so the import continues after them.
     let longer = cluster.json(&["import", "embedded", "--data-dir", other.to_str().unwrap()]);
     assert_eq!(state(&longer), [(0, 300), (303, 300)], "{longer}");
@@ -102,11 +110,13 @@ fn an_import_of_a_trimmed_log_keeps_offsets_even_under_the_name_of_a_deleted_cha
     let cluster = Cluster::of(1);
     let dir = tempfile::tempdir().unwrap();
     embedded(dir.path(), 600, 1_501);
+
     let import = ["import", "trimmed", "--data-dir", dir.path().to_str().unwrap()];
     cluster.create("trimmed", &[]);
     let refused = cluster.refused(1, &import);
     assert!(refused.contains("E3230") && refused.contains("delete the channel"), "{refused}");
     cluster.delete("trimmed");
+
     let imported = cluster.json(&import);
     let offsets = serde_json::json!([1_501, 1_800]);
     assert_eq!(imported.pointer("/partitions/0/offsets"), Some(&offsets), "{imported}");
@@ -127,6 +137,7 @@ fn with_three_records_after_the_checkpoint() -> Cluster {
     for line in ["record two\n", "record three\n", "record four\n"] {
         cluster.send_with(&["flights"], line.as_bytes());
     }
+
     cluster.wait_until("all replicas have them", |status| replicas_agree(status, 4));
     cluster
 }
@@ -154,7 +165,8 @@ fn damage_third_record(data: &str) -> (String, Vec<u8>, Vec<u8>) {
 /// Regression: the import took the damaged frame for a torn tail, and left out all later records without a word.
 #[test]
 fn an_import_stops_at_damage_after_the_checkpoint_or_lists_it_and_takes_the_rest() {
-    let ((_old, [data, _]), new) = (killed_with_three_records_after_the_checkpoint(), Cluster::of(1));
+    let (_old, [data, _]) = killed_with_three_records_after_the_checkpoint();
+    let new = Cluster::of(1);
     damage_third_record(&data);
     let import = ["import", "flights", "--data-dir", &data, "--unproven", "take"];
     let refused = new.refused(1, &import);
@@ -178,6 +190,7 @@ fn verification_and_the_doctor_tell_a_killed_node_from_one_with_a_damaged_batch(
         assert!(report.contains("segments") && !report.contains("no damage"), "{report}");
         (verified.status.code(), report.contains("lost_state"))
     };
+
     assert_eq!(judge(), (Some(0), false));
     damage_third_record(&data);
     assert_eq!(judge(), (Some(3), true));
@@ -186,13 +199,15 @@ fn verification_and_the_doctor_tell_a_killed_node_from_one_with_a_damaged_batch(
 /// Such frames may have been written ahead, and never committed.
 #[test]
 fn records_after_the_checkpoint_of_a_killed_node_are_imported_only_after_a_choice() {
-    let ((_old, [data, _]), new) = (killed_with_three_records_after_the_checkpoint(), Cluster::of(1));
+    let (_old, [data, _]) = killed_with_three_records_after_the_checkpoint();
+    let new = Cluster::of(1);
     let refused = new.refused(1, &["import", "flights", "--data-dir", &data]);
     assert!(refused.contains("from offset 1 on") && refused.contains("--unproven"), "{refused}");
 
     let import = |choice| new.json(&["import", "flights", "--data-dir", &data, "--unproven", choice]);
     let omitted = import("omit");
     new.delete("flights");
+
     let taken = import("take");
     let tail = Value::from([1, 4]);
     assert_eq!(
@@ -206,10 +221,12 @@ fn records_after_the_checkpoint_of_a_killed_node_are_imported_only_after_a_choic
 /// Regression: after a power cut, only the raft log had the last record. The import left it out without a word.
 #[test]
 fn an_import_refuses_a_node_whose_raft_log_has_more_than_its_segments() {
-    let (old, new) = (Cluster::of(1), Cluster::of(1));
+    let old = Cluster::of(1);
+    let new = Cluster::of(1);
     old.create("flights", &[]);
     old.send_with(&["flights"], b"one\n");
     old.down();
+
     let data = old.dir().join("node-0/data");
     let path = segment(&data.join("logs"));
     let synced = std::fs::read(&path).unwrap();
@@ -242,7 +259,8 @@ fn an_import_refuses_a_node_whose_raft_log_has_more_than_its_segments() {
 /// without that one.
 #[test]
 fn an_import_refuses_a_channel_with_a_partition_that_only_the_raft_log_has() {
-    let (old, new) = (Cluster::of(1), Cluster::of(1));
+    let old = Cluster::of(1);
+    let new = Cluster::of(1);
     old.down();
     old.configure("[checkpoint]\nseconds = 3600\n");
     old.up();
@@ -250,6 +268,7 @@ fn an_import_refuses_a_channel_with_a_partition_that_only_the_raft_log_has() {
     for partition in ["0", "1"] {
         old.send_with(&["flights", "--partition", partition], b"one\n");
     }
+
     old.kill(0);
     let data = old.dir().join("node-0/data");
     std::fs::write(segment(&data.join("logs/1/1")), b"").unwrap();
@@ -263,10 +282,12 @@ fn an_import_refuses_a_channel_with_a_partition_that_only_the_raft_log_has() {
 /// Regression: the import read only the node with the newest checkpoint, and left out later records without a word.
 #[test]
 fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
-    let (old, new) = (with_three_records_after_the_checkpoint(), Cluster::of(1));
+    let old = with_three_records_after_the_checkpoint();
+    let new = Cluster::of(1);
     old.end_with(0, Signal::TERM);
     old.send_with(&["flights"], b"record five\n");
     (1..3).for_each(|node| old.kill(node));
+
     let dirs = [0, 1, 2].map(|node| format!("{}/node-{node}/data", old.text()));
     let mut import = vec!["import", "flights"];
     import.extend(dirs.iter().flat_map(|dir| ["--data-dir", dir.as_str()]));
@@ -282,6 +303,7 @@ fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
     for dir in &dirs[1..] {
         damage_third_record(dir);
     }
+
     import.push("--skip-damaged");
     assert_eq!(new.json(&import)["skipped"][0], Value::Null);
     assert!(new.consume_from(0).ends_with(b"record three\nrecord four\nrecord five\n"));
@@ -291,15 +313,18 @@ fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
 #[test]
 fn a_copy_without_unproven_records_is_continued_by_a_longer_one_that_shares_its_last_batch() {
     let cluster = Cluster::of(1);
-    let (short, long) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let short = tempfile::tempdir().unwrap();
+    let long = tempfile::tempdir().unwrap();
     embedded(short.path(), 100, 3);
     embedded(long.path(), 200, 0);
+
     // Only the short copy keeps a checkpoint.
     for path in long.path().read_dir().unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() && !path.ends_with("logs") && !path.ends_with("identity") {
             std::fs::remove_dir_all(path).unwrap();
         }
     }
+
     let dirs = [&short, &long].map(|dir| dir.path().to_str().unwrap());
     let import = ["import", "continued", "--data-dir", dirs[0], "--data-dir", dirs[1]];
     for choice in [&[][..], &["--unproven", "omit"]] {
@@ -344,6 +369,7 @@ fn a_channel_of_a_node_is_imported_with_all_that_belongs_to_it() {
     old.send("flights", &flights());
     old.json(&["cursor", "set", "flights", "billing", "70"]);
     old.down();
+
     let data = old.dir().join("node-0/data");
     let new = Cluster::of(1);
     let import = ["import", "flights", "--data-dir", data.to_str().unwrap()];
@@ -351,27 +377,32 @@ fn a_channel_of_a_node_is_imported_with_all_that_belongs_to_it() {
     let ends = [0, 1].map(|at| number(&imported, &format!("/partitions/{at}/offsets/1")));
     assert_eq!((ends.iter().sum(), ends.contains(&0)), (2_000, false), "{imported}");
     assert_eq!(number(&new.json(&["cursor", "get", "flights", "billing"]), "/offset"), 70);
+
     let settings = output(&mut new.command(&["channel", "describe", "flights"]));
     let settings = String::from_utf8_lossy(&settings.stdout).into_owned();
     assert!(settings.contains("9 days"), "{settings}");
     // Another node had the second partition.
     std::fs::rename(data.join("logs"), data.join("other")).unwrap();
+
     let logs = data.join("other").read_dir().unwrap().next().unwrap().unwrap().path();
     let kept = data.join("logs").join(logs.file_name().unwrap());
     std::fs::create_dir_all(&kept).unwrap();
     std::fs::rename(logs.join("0"), kept.join("0")).unwrap();
     new.delete("flights");
+
     let refused = new.refused(1, &import);
     assert!(refused.contains("E3231") && refused.contains("other nodes"), "{refused}");
     let partial = new.json(&[&import[..], &["--skip-damaged"]].concat());
     let lost = serde_json::json!([0, ends[1]]);
     assert_eq!(partial.pointer("/skipped/0/offsets"), Some(&lost), "{partial}");
     assert_eq!(number(&partial, "/partitions/1/offsets/1"), ends[1], "lost offsets stay free: {partial}");
+
     // The other node is found. The incomplete copy must not pass for a whole one.
     let other = data.join("other");
     let both = [&import[..], &["--data-dir", other.to_str().unwrap(), "--unproven", "take"]].concat();
     let refused = new.refused(1, &both);
     assert!(refused.contains("E3230"), "{refused}");
+
     new.delete("flights");
     let whole = new.json(&both);
     assert_eq!(whole.pointer("/skipped").and_then(Value::as_array).map(Vec::len), Some(0), "{whole}");
@@ -399,19 +430,23 @@ fn an_import_skips_and_reports_damage_that_no_copy_can_repair() {
     let cluster = Cluster::of(1);
     let dir = tempfile::tempdir().unwrap();
     embedded(dir.path(), 100, 0);
+
     let path = segment(&dir.path().join("logs"));
     let mut bytes = std::fs::read(&path).unwrap();
     let third = bytes.windows(3).position(|three| three == b"two").unwrap();
     bytes[third] ^= 1;
     std::fs::write(&path, bytes).unwrap();
+
     let import = ["import", "damaged", "--data-dir", dir.path().to_str().unwrap()];
     let refused = cluster.refused(1, &import);
     assert!(refused.contains("E3231") && refused.contains("--skip-damaged"), "{refused}");
+
     let skipping = [&import[..], &["--skip-damaged"]].concat();
     let imported = cluster.json(&skipping);
     let offsets = serde_json::json!([0, 300]);
     assert_eq!(imported.pointer("/partitions/0/offsets"), Some(&offsets), "{imported}");
     assert_eq!(imported.pointer("/skipped/0/offsets"), Some(&serde_json::json!([0, 3])), "{imported}");
+
     let read = cluster.consume(&["damaged", "--until-end"]);
     assert!(read.starts_with(b"1\ntwo\n"), "{}", String::from_utf8_lossy(&read));
     let again = output(&mut cluster.command(&skipping));
@@ -432,8 +467,10 @@ fn a_stream_is_imported_resumed_and_compared() {
         std::fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let (part, whole, wrong) =
-        (file("part", part), file("whole", &all), file("wrong", &all.to_ascii_lowercase()));
+    let part = file("part", part);
+    let whole = file("whole", &all);
+    let wrong = file("wrong", &all.to_ascii_lowercase());
+
     cluster.create("stream", &[]);
     let begun = cluster.json(&["import", "stream", "--file", &part]);
     assert_eq!((number(&begun, "/appended"), number(&begun, "/records")), (700, 700), "{begun}");
@@ -446,9 +483,11 @@ fn a_stream_is_imported_resumed_and_compared() {
 /// Regression: after a trim into a batch, a repeated import waited for 60 s, and then blamed replicas that were complete.
 #[test]
 fn an_import_of_lines_into_a_trimmed_partition_says_that_it_cannot_compare() {
-    let (cluster, dir) = (Cluster::of(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::of(1);
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lines");
     std::fs::write(&file, "line\n".repeat(10)).unwrap();
+
     let import = ["import", "shortened", "--file", file.to_str().unwrap()];
     cluster.create("shortened", &[]);
     cluster.json(&import);

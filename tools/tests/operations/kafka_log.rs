@@ -35,10 +35,13 @@ fn by_producer(bytes: &[u8], producer: i64) -> Vec<u8> {
 /// Writes a segment with these batches below the data directory `dir`.
 fn write_log(dir: &Path, batches: &[Vec<u8>]) {
     let log = LogId { generation: Generation(1), partition: Partition(0) };
-    let (cluster, append_time) = (ClusterId(1), TimestampMs(1_700_000_000_000));
-    let (mut chain, mut end) = (Chain(0), Offset::ZERO);
+    let cluster = ClusterId(1);
+    let append_time = TimestampMs(1_700_000_000_000);
+    let mut chain = Chain(0);
+    let mut end = Offset::ZERO;
     let header = SegmentHeader { cluster, log, base: end, chain_start: chain, append_time, digest: None };
     let mut file = header.encode().to_vec();
+
     for bytes in batches {
         let batch = [&end.get().to_be_bytes()[..], &bytes[8..]].concat();
         chain = chain_after(chain, end, &[&batch[16..]]);
@@ -53,11 +56,13 @@ fn write_log(dir: &Path, batches: &[Vec<u8>]) {
             format: FORMAT,
             kind: 0,
         };
+
         let position = Position(u64::try_from(file.len()).unwrap());
         file.extend(header.sealed(position, &batch[..PREFIX_BYTES]).encode());
         file.extend(&batch);
         end = AnyBatch::parse(batch.into(), BatchLimits::CAP).unwrap().last_offset().unwrap().plus(1);
     }
+
     let dir = dir.join("logs/1/0");
     std::fs::create_dir_all(&dir).unwrap();
     std::fs::write(dir.join(file_name(Offset::ZERO)), file).unwrap();
@@ -110,10 +115,12 @@ fn an_import_of_a_kafka_log_omits_aborted_records_and_keeps_offsets() {
     let cluster = Cluster::of(1);
     let dir = tempfile::tempdir().unwrap();
     kafka_log(dir.path());
+
     let import = ["import", "copy", "--data-dir", dir.path().to_str().unwrap()];
     let imported = cluster.json(&import);
     assert_eq!(number(&imported, "/aborted"), 1, "{imported}");
     assert_eq!(imported.pointer("/partitions/0/offsets"), Some(&json!([0, 17])), "{imported}");
+
     let again = cluster.json(&import);
     assert_eq!(number(&again, "/partitions/0/resumed_at"), 17, "{again}");
     let read = output(&mut cluster.command(&["consume", "copy", "--until-end", "--json"]));

@@ -35,15 +35,18 @@ fn a_cluster_grows_from_one_node_to_three_under_load() {
     let refused = cluster.refused(1, &["cluster", "remove-node", "0", "--dir", cluster.text()]);
     assert!(refused.contains("E2123") && refused.contains("is the only node"), "{refused}");
     wait_for_state(&cluster, 0, "active");
+
     let mut stream = Stream::begin(&cluster);
     for node in 1..3 {
         let added = cluster.add_node();
         assert_eq!(number(&added, "/node"), node);
         stream.go_on(500);
     }
+
     for node in 0..3 {
         wait_for_state(&cluster, node, "active");
     }
+
     stream.finish(&cluster, &[0, 1, 2]);
     // Now any node may fail, also the first one.
     cluster.kill(0);
@@ -57,6 +60,7 @@ fn is_cancelled(cluster: &Cluster, remove: &[&str], node: u64) -> bool {
     cluster.wait_for(&["cluster", "status"], "the removal begins", |status| {
         matches!(state(status, node), Some("draining" | "removed"))
     });
+
     let cancelled = output(&mut cluster.command(&[remove, &["--cancel"]].concat()));
     let removing = removing.wait_with_output().unwrap();
     let told = String::from_utf8_lossy(&removing.stderr);
@@ -79,6 +83,7 @@ fn a_removal_is_cancelled_repeated_and_refused_for_a_replica_count() {
         cluster.json(&["cluster", "rebalance", "--wait", "--change-seconds", "120"]);
         number_text = node.to_string();
     }
+
     stream.go_on(500);
     wait_for_state(&cluster, node, "active");
 
@@ -97,6 +102,7 @@ fn a_removal_is_cancelled_repeated_and_refused_for_a_replica_count() {
         refused.contains("E2123") && refused.contains("channel configure threefold --replicas"),
         "{refused}"
     );
+
     cluster.delete("threefold");
     cluster.json(&remove);
     wait_for_state(&cluster, 2, "removed");
@@ -117,11 +123,13 @@ fn a_node_whose_disk_is_lost_is_replaced_and_filled_from_the_others() {
             .filter_map(|member| member.get("replica").and_then(Value::as_u64))
             .collect()
     };
+
     let before = replicas(&wait_for_state(&cluster, 1, "active"), 1);
     cluster.kill(1);
     std::fs::remove_dir_all(cluster.dir().join("node-1/data")).unwrap();
     stream.go_on(500);
     cluster.json(&["cluster", "replace-node", "1", "--dir", cluster.text()]);
+
     let status = wait_for_state(&cluster, 1, "active");
     let after = replicas(&status, 1);
     assert_eq!(before.len(), after.len(), "{status}");
@@ -146,6 +154,7 @@ fn the_only_voter_of_two_nodes_is_replaced_without_losing_a_record() {
         cluster.json(&["cluster", "replace-node", node, "--dir", cluster.text()]);
         cluster.send("flights", sent);
     }
+
     let read = cluster.consume(&["flights", "--until-end"]);
     assert_eq!(read.iter().filter(|byte| **byte == b'\n').count(), 1_800);
     let refused = cluster.refused(1, &["channel", "create", "pairs", "--replicas", "2"]);
@@ -161,6 +170,7 @@ fn interrupted(cluster: &Cluster, node: u64, arguments: &[&str]) {
     let server = cluster.server("held", "until rm ../go 2>/dev/null; do sleep 0.05; done");
     let mut command = cluster.command(arguments);
     command.args(["--tidelogd", &server]).stdout(Stdio::null()).stderr(Stdio::null());
+
     let mut command = Process::spawn(&mut command).unwrap();
     eventually("the command records a new process", || {
         assert_eq!(command.status().unwrap(), None, "{arguments:?} has ended by itself");
@@ -181,12 +191,14 @@ fn a_node_can_be_replaced_after_interrupted_commands() {
     cluster.create("flights", &[]);
     let replace = ["cluster", "replace-node", "1", "--dir", cluster.text()];
     interrupted(&cluster, 1, &["cluster", "add-node", "--dir", cluster.text()]);
+
     let moved_to = |replaced: &Value| {
         replaced
             .pointer("/moved_to")
             .and_then(Value::as_str)
             .map(|path| path.rsplit_once('/').unwrap().1.to_owned())
     };
+
     let replaced = cluster.json(&replace);
     assert_eq!(moved_to(&replaced).as_deref(), Some("data.replaced-1"), "{replaced}");
     interrupted(&cluster, 1, &replace);

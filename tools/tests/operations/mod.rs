@@ -67,6 +67,7 @@ impl Stream {
         self.producer.feed(&self.rest);
         let (summary, exit_code) = self.producer.finish();
         assert_eq!((exit_code, number(&summary, "/records")), (Some(0), 2_000), "{summary}");
+
         let replicas = u64::try_from(nodes.len()).unwrap();
         cluster.wait_until("all replicas have everything", |status| {
             let replicas_now = status.pointer("/channels/0/partitions/0/replicas").and_then(Value::as_array);

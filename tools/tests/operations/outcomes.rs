@@ -24,8 +24,10 @@ fn assert_incomplete(answer: &Value) {
 /// that nothing was done.
 #[test]
 fn an_import_that_may_not_trim_its_channel_is_incomplete() {
-    let ((cluster, app), dir) = (with_limited_client(), tempfile::tempdir().unwrap());
+    let (cluster, app) = with_limited_client();
+    let dir = tempfile::tempdir().unwrap();
     embedded(dir.path(), 1, 0);
+
     let import = ["import", "copy", "--data-dir", dir.path().to_str().unwrap()];
     app.wait_for(&import, "no permission to create", |answer| {
         failed_with(answer, "E2270") && answer["outcome"] == "not_committed"
@@ -48,6 +50,7 @@ fn a_retry_that_only_some_queues_refuse_is_incomplete() {
         let work = ["work", channel, "--group", "jobs", "--until-empty", "--", "sh", "-c", "exit 65"];
         assert_eq!(cluster.printed(&work).1, Some(0));
     }
+
     for (operation, resource) in
         [("describe", "channel:closed"), ("read", "group:jobs"), ("read", "channel:open")]
     {
@@ -68,6 +71,7 @@ fn a_deletion_of_many_groups_that_fails_is_incomplete() {
     for group in ["own", "foreign"] {
         cluster.json(&["group", "reset", group, "--channel", "orders", "--to", "0", "--apply"]);
     }
+
     cluster.json(&["acl", "add", "client:app", "describe", "cluster"]);
     cluster.json(&["acl", "add", "client:app", "delete", "group:own"]);
     cluster.json(&["acl", "add", "client:app", "describe", "group:foreign"]);

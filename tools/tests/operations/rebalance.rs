@@ -13,6 +13,7 @@ fn a_paused_cluster_is_not_called_balanced_and_fills_its_new_node_afterwards() {
         cluster.json(&["cluster", "rebalance", "--pause", "--bandwidth", "8MiB", "--rebuild-after", "15m"]);
     let expected = json!({ "paused": true, "copy_bytes_per_second": 8 << 20, "rebuild_after_ms": 900_000 });
     assert_eq!(set["settings"], expected);
+
     cluster.add_node();
     let refused = cluster.refused(4, &["cluster", "rebalance", "--wait", "--change-seconds", "120"]);
     assert!(refused.contains("E3477") && refused.contains("--resume"), "{refused}");
@@ -31,6 +32,7 @@ fn a_channel_changes_its_replicas_under_load_and_a_drained_node_leads_only_what_
     cluster.refused(1, &replicas("5"));
     cluster.configure_channel("flights", &["--set", "min.insync.replicas=2"]);
     assert!(cluster.refused(1, &replicas("1")).contains("min.insync.replicas"));
+
     cluster.configure_channel("flights", &["--reset", "min.insync.replicas"]);
     cluster.json(&["cluster", "rebalance", "--pause"]);
     let changed = cluster.json(&replicas("1"));
@@ -45,6 +47,7 @@ fn a_channel_changes_its_replicas_under_load_and_a_drained_node_leads_only_what_
             .unwrap()
             .len()
     };
+
     assert_eq!((kept(&first), kept(&second)), (1, 0));
     assert!(cluster.refused(1, &["cluster", "drain", &last]).contains("last reachable"));
     cluster.json(&["cluster", "drain", &second, "--undo"]);
@@ -74,6 +77,7 @@ fn a_refused_configure_changes_nothing_and_min_insync_changes_with_the_replicas(
             number(&found, "/replication/replicas"),
         )
     };
+
     let before = state();
     for options in [
         "--replicas 5 --retention-records 7 --partitions 3",
@@ -84,6 +88,7 @@ fn a_refused_configure_changes_nothing_and_min_insync_changes_with_the_replicas(
         cluster.refused(1, &configure(options));
         assert_eq!(state(), before, "{options}");
     }
+
     cluster.json(&configure("--set min.insync.replicas=2"));
     cluster.json(&configure("--replicas 1 --set min.insync.replicas=1"));
     cluster.json(&configure("--replicas 3 --set min.insync.replicas=2"));

@@ -42,6 +42,7 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
     let input = flights();
     let (first, rest) = split_lines(&input, 1_000);
     cluster.create("flights", &[]);
+
     let before = generation(&cluster);
     cluster.send("flights", first);
     // A graceful stop writes checkpoints. Later records are only in the raft log.
@@ -49,6 +50,7 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
     cluster.up();
     cluster.send("flights", split_lines(rest, 500).0);
     cluster.kill(0);
+
     let data = cluster.dir().join("node-0/data");
     lose_raft_log(&cluster);
     let kept = cluster.consume_from(0);
@@ -63,9 +65,11 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
     let confirmed = [&accept[..], &["--yes"]].concat();
     cluster.refused(1, &confirmed);
     cluster.down();
+
     let told = cluster.json(&recover);
     assert_eq!(told.get("accepted"), Some(&Value::Bool(false)), "{told}");
     assert!(told.pointer("/kept/4").is_some(), "the last entry of each of five groups: {told}");
+
     let unconfirmed = output(&mut cluster.command(&accept));
     assert!(!unconfirmed.status.success(), "the loss was not confirmed");
     let done = cluster.json(&confirmed);
@@ -77,6 +81,7 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
     assert!(kept.len() >= first.len() && input.starts_with(&kept), "the kept records are unchanged");
     cluster.send("flights", &input[kept.len()..]);
     assert!(cluster.consume_from(0) == input, "new records follow them");
+
     cluster.delete("flights");
     cluster.create("flights", &[]);
     assert!(generation(&cluster) > before + 1_000_000, "no generation is reused");
@@ -99,6 +104,7 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
         cluster.kill(node);
         std::fs::remove_dir_all(cluster.dir().join(format!("node-{node}/data"))).unwrap();
     }
+
     let told = cluster.wait_for(&["cluster", "status"], "the meta group has no leader", |status| {
         status.pointer("/without_leader/0").and_then(Value::as_u64) == Some(0)
     });
@@ -115,6 +121,7 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
     let accept = ["--lost-node", "2", "--accept-loss", "--yes"];
     let refused = cluster.refused(1, &look);
     assert!(refused.contains("E1144"), "two of three nodes remain: {refused}");
+
     let told = cluster.json(&[&look[..], &accept[..2]].concat());
     assert_eq!(told.get("accepted"), Some(&Value::Bool(false)), "{told}");
     assert_eq!(
@@ -127,6 +134,7 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
         cluster.refused(1, &[&look[..], &accept[..3]].concat()).contains("E3237"),
         "the loss was not confirmed"
     );
+
     let done = cluster.json(&[&look[..], &accept].concat());
     assert_eq!(done.get("accepted"), Some(&Value::Bool(true)), "{done}");
 
@@ -136,6 +144,7 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
     for node in ["1", "2"] {
         cluster.json(&["cluster", "replace-node", node, "--dir", cluster.text()]);
     }
+
     cluster.wait_until("there are three replicas again", |status| replicas_agree(status, 2_000));
     for node in 0..3 {
         assert!(cluster.consume_from(node) == input, "node {node} returns the input, byte for byte");
@@ -167,19 +176,21 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
     for node in [1, 2] {
         eventually("the node applies all records", || cluster.consume_from(node) == input);
     }
+
     for node in [1, 2] {
         cluster.kill(node);
         let files = std::fs::read_dir(data(node).join("raft")).unwrap().map(|file| file.unwrap().path());
         for path in files.filter(|path| path.extension().is_some_and(|ending| ending == "raftlog")) {
             // The entries are at the beginning of a file that is filled with zeros.
-            let (mut bytes, mut file) =
-                (Vec::new(), File::options().read(true).write(true).open(path).unwrap());
+            let mut bytes = Vec::new();
+            let mut file = File::options().read(true).write(true).open(path).unwrap();
             (&mut file).take(1 << 20).read_to_end(&mut bytes).unwrap();
             if let Some(at) = bytes.windows(damaged.len()).position(|window| window == damaged) {
                 file.write_all_at(b"?", at.try_into().unwrap()).unwrap();
             }
         }
     }
+
     let start_all = || output(&mut cluster.command(&["up", "--dir", cluster.text(), "--wait-seconds", "1"]));
     start_all();
     cluster.wait_for(&["health"], "both replicas have given up their repair", |status| {
@@ -195,6 +206,7 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
         start_all();
         answer
     };
+
     recover(0, "another node has more", |answer| failed_with(answer, "E3266"));
     // The damaged write of a raft log may also hold entries of other groups. So either node can have more of those.
     let mut pending = vec![1];
@@ -221,6 +233,7 @@ fn the_voting_node_of_two_continues_only_after_a_comparison_with_the_other() {
     let cluster = Cluster::of(2);
     cluster.create("flights", &[]);
     cluster.down();
+
     let data = cluster.dir().join("node-0/data");
     std::fs::remove_dir_all(data.join("raft")).unwrap();
     let recover = ["cluster", "recover", "--data-dir", data.to_str().unwrap()];
@@ -255,6 +268,7 @@ fn a_channel_whose_only_replica_is_lost_is_deleted_and_restored() {
     let input = flights();
     cluster.create("flights", &["--replicas", "1", "--partitions", "2"]);
     cluster.send("flights", split_lines(&input, 100).0);
+
     let saved = cluster.json(&["backup", "--name", "before"]);
     [0, 1].into_iter().for_each(|node| cluster.kill(node));
     std::fs::remove_dir_all(cluster.dir().join("node-0/data")).unwrap();
@@ -271,6 +285,7 @@ fn a_channel_whose_only_replica_is_lost_is_deleted_and_restored() {
         "--accept-loss",
         "--yes",
     ]);
+
     assert!(done["lost_channels"].as_array().unwrap().contains(&"flights".into()), "{done}");
     cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "1"]);
     assert!(cluster.refused(1, &["backup", "--wait-seconds", "30"]).contains("E1259"));
@@ -299,6 +314,7 @@ fn the_records_of_a_minority_are_imported_into_a_new_cluster() {
             cluster.kill(node);
             std::fs::remove_dir_all(cluster.dir().join(format!("node-{node}"))).unwrap();
         }
+
         // The remaining node still shows the ids of the logs and serves its records.
         let log = format!("{}/0", generation(&cluster));
         assert!(cluster.consume_from(0) == input);
@@ -306,6 +322,7 @@ fn the_records_of_a_minority_are_imported_into_a_new_cluster() {
         std::fs::rename(cluster.dir().join("node-0/data"), &data).unwrap();
         log
     };
+
     let data = data.to_str().unwrap();
     let verified = output(tidelog().args(["segment", "verify", data]));
     assert!(matches!(verified.status.code(), Some(0 | 3)), "{}", String::from_utf8_lossy(&verified.stdout));
@@ -313,6 +330,7 @@ fn the_records_of_a_minority_are_imported_into_a_new_cluster() {
     for copy in ["a", "b"] {
         std::fs::write(saved.path().join("data/identity").join(copy), b"not an identity").unwrap();
     }
+
     let inspected = output(tidelog().args(["segment", "inspect", data]));
     assert!(String::from_utf8_lossy(&inspected.stdout).contains(&log), "the logs are listed");
 
@@ -326,17 +344,21 @@ fn the_records_of_a_minority_are_imported_into_a_new_cluster() {
 /// docs/operations/raft-volume.md: records that only the raft log has survive a move to a volume and back.
 #[test]
 fn the_raft_log_of_a_killed_node_moves_to_a_volume_and_back() {
-    let (cluster, volume) = (Cluster::of(1), tempfile::tempdir().unwrap());
+    let cluster = Cluster::of(1);
+    let volume = tempfile::tempdir().unwrap();
     let input = flights();
     let (all, _) = split_lines(&input, 200);
     let (first, second) = split_lines(all, 100);
-    let (data, path) = (cluster.dir().join("node-0/data"), cluster.dir().join("node-0/config.toml"));
-    let (config, to) = (std::fs::read_to_string(&path).unwrap(), volume.path().to_str().unwrap());
+    let data = cluster.dir().join("node-0/data");
+    let path = cluster.dir().join("node-0/config.toml");
+    let config = std::fs::read_to_string(&path).unwrap();
+    let to = volume.path().to_str().unwrap();
     let command = ["cluster", "move-raft-log", "--data-dir", data.to_str().unwrap()];
     let doctor = || {
         let printed = output(tidelog().args(["doctor", "--quick", "--data-dir"]).arg(&data)).stdout;
         String::from_utf8(printed).unwrap()
     };
+
     cluster.create("flights", &[]);
     cluster.send("flights", first);
     cluster.kill(0);
@@ -345,6 +367,7 @@ fn the_raft_log_of_a_killed_node_moves_to_a_volume_and_back() {
     let report = doctor();
     assert!(report.contains("E0230"), "{report}");
     std::fs::write(&path, config.replace("[raft]\n", &format!("[raft]\ndir = {to:?}\n"))).unwrap();
+
     let report = doctor();
     assert!(report.contains(to) && !report.contains("E0230") && !report.contains("lost state"), "{report}");
     cluster.up();

@@ -73,15 +73,18 @@ fn consumers_receive_every_record_of_a_channel_that_was_created_again() {
         create(&client, None).await;
         let old = values("old", 100);
         write(&client, &old).await;
+
         let log = client.log(CHANNEL, 0).await.unwrap();
         let mut positions = Vec::new();
         for count in [100, 50] {
             let mut consumer = consumer(&client, Start::Earliest).await;
             assert_eq!(read(&mut consumer, count).await, old[..count]);
-            let (position, name) = (consumer.position(), format!("read-{count}"));
+            let position = consumer.position();
+            let name = format!("read-{count}");
             client.set_cursor(CHANNEL, log, &name, position).await.unwrap();
             positions.push((position, name));
         }
+
         client.admin().delete_channel(CHANNEL, None).await.unwrap();
         create(&client, None).await;
         let log = client.log(CHANNEL, 0).await.unwrap();
@@ -92,10 +95,12 @@ fn consumers_receive_every_record_of_a_channel_that_was_created_again() {
             let mut consumer = consumer(&client, Start::Offset(*position)).await;
             waiting.push(tokio::spawn(async move { read(&mut consumer, 150).await }));
         }
+
         write(&client, &new).await;
         for reading in waiting {
             assert_eq!(reading.await.unwrap(), new);
         }
+
         for (position, name) in positions {
             let cursor = client.cursor(CHANNEL, log, &name).await.unwrap().unwrap();
             assert_eq!(cursor, Offset(100), "{name}");
@@ -120,11 +125,13 @@ fn a_channel_with_a_start_offset_of_0_restarts_its_offsets() {
         client.admin().delete_channel(CHANNEL, None).await.unwrap();
         cluster.json(&["channel", "create", CHANNEL, "--start-offset", "0"]);
         write(&client, &values("new", 50)).await;
+
         let log = client.log(CHANNEL, 0).await.unwrap();
         assert_eq!(
             client.offset_at(CHANNEL, log, tidelog_messages::protocol::OffsetSpec::Latest).await.unwrap(),
             Offset(50)
         );
+
         let beyond = consumer(&client, Start::Offset(Offset(100))).await.poll().await;
         assert!(matches!(beyond, Err(ClientError::Refused { .. })), "{beyond:?}");
         client.close().await;
@@ -138,7 +145,8 @@ fn a_channel_with_a_start_offset_of_0_restarts_its_offsets() {
 fn running_clients_do_not_take_a_channel_of_a_new_cluster_for_theirs() {
     let cluster = Cluster::of(1);
     run(async {
-        let (writing, reading) = (client(&cluster), client(&cluster));
+        let writing = client(&cluster);
+        let reading = client(&cluster);
         create(&writing, None).await;
         let producer = writing.producer(CHANNEL, ProducerOptions::default()).await.unwrap();
         let mut consumer = consumer(&reading, Start::Earliest).await;
@@ -152,6 +160,7 @@ fn running_clients_do_not_take_a_channel_of_a_new_cluster_for_theirs() {
         std::fs::write(facts, unformed).unwrap();
         cluster.up();
         cluster.create("debug", &["--partitions", "1"]);
+
         let new = client(&cluster);
         assert_eq!(new.log("debug", 0).await.unwrap(), log);
         let debug = new.producer("debug", ProducerOptions::default()).await.unwrap();

@@ -67,11 +67,13 @@ fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
     set_password(&first, "shop", "of the shop");
     first.json(&["acl", "add", "user:shop", "read", "channel:orders"]);
     first.json(&["quota", "set", "--user", "shop", "--produce", "1MiB", "--consume", "2MiB"]);
+
     let quota = first.json(&["quota", "remove", "--user", "shop", "--consume"]);
     assert_eq!((&quota["producer_byte_rate"], &quota["consumer_byte_rate"]), (&json!(1 << 20), &Value::Null));
     require_logins(&first);
     first.json(&["backup"]);
-    let (before, rules) = (challenges(&first), first.json(&["acl", "list"]));
+    let before = challenges(&first);
+    let rules = first.json(&["acl", "list"]);
     drop(first);
 
     let (second, _second_store, second_url) = archived_cluster();
@@ -85,6 +87,7 @@ fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
     let third = Cluster::of(1);
     require_logins(&third);
     set_password(&third, "own", "of its own user");
+
     let own = challenges(&third);
     assert!(own.iter().zip(&before).all(|(own, before)| own != before), "unrelated clusters share no salt");
     let refused = incomplete_restore(&third, &second_url);
@@ -100,6 +103,7 @@ fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
             "{restored}"
         );
     }
+
     assert_eq!((challenges(&third), third.json(&["acl", "list"])), (before, rules));
     assert_eq!(third.json(&["quota", "list"])["quotas"], json!([quota]));
     assert!(logs_in(&third, "shop", "of the shop") && logs_in(&third, "later", "of a later user"));
@@ -173,10 +177,12 @@ fn a_group_gets_its_commits_channel_by_channel() {
     old.create("again", &[]);
     old.create("orders", &[]);
     old.create("wide", &["--partitions", "20"]);
+
     let line = b"a,b,c,d,e,f,g,h,i,key\n";
     for channel in ["again", "orders", "orders"] {
         old.send(channel, line);
     }
+
     // More metadata than one request can have. kafkajs commits -2 for "earliest".
     let wide: Vec<Commit> =
         (0..20).map(|partition| at("wide", partition, -2, &format!("{partition:4096}"))).collect();
@@ -187,6 +193,7 @@ fn a_group_gets_its_commits_channel_by_channel() {
     old.delete("again");
     old.create("again", &[]);
     old.send("again", line);
+
     let again = committed(&old).remove(0);
     assert_eq!(again.0, "again");
     old.down();
@@ -197,11 +204,13 @@ fn a_group_gets_its_commits_channel_by_channel() {
     let new = Cluster::of(1);
     new.json(&["restore", "--from", &url, "--channel", "orders", "--until", "1"]);
     assert_eq!(committed(&new), [at("orders", 0, 1, "done-beyond=93")], "at most at the end of the log");
+
     let data = old.dir().join("node-0/data");
     new.json(&["import", "again", "--data-dir", data.to_str().unwrap()]);
     // As after an interruption: the channel exists, and the group has a commit for only one partition.
     new.create("wide", &["--partitions", "20"]);
     commit(&new, &[at("wide", 0, 0, "newer")]);
+
     let restored = new.json(&["restore", "--from", &url, "--channel", "wide"]);
     assert_eq!(restored["failed_groups"], json!([]));
     let expected =
@@ -213,7 +222,8 @@ fn a_group_gets_its_commits_channel_by_channel() {
 async fn a_group_gets_commits_for_10_000_partitions() {
     let cluster = Cluster::of(1);
     let client = Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap();
-    let (mut commits, mut expected) = (Vec::new(), Vec::new());
+    let mut commits = Vec::new();
+    let mut expected = Vec::new();
     for name in ["a", "b", "c", "d"] {
         cluster.create(name, &["--partitions", "2500"]);
         for (number, partition) in (0..).zip(&client.channel(name).await.unwrap().partitions) {
@@ -223,6 +233,7 @@ async fn a_group_gets_commits_for_10_000_partitions() {
             commits.push(protocol::Commit { log: partition.log, offset: 0, metadata });
         }
     }
+
     client.admin().add_commits("billing", &commits).await.unwrap();
     assert!(expected.len() == 10_000 && committed(&cluster) == expected);
 }

@@ -73,6 +73,7 @@ fn a_user_reaches_all_nodes_with_one_url_until_the_password_changes() {
         for partition in 0..4 {
             append(&client, partition, &["paid"]).await;
         }
+
         let denied = client.admin().delete_channel(CHANNEL, None).await.unwrap_err();
         assert_eq!(denied.reply().map(|reply| &reply.code), Some(&ErrorCode::Unauthorized), "{denied}");
 

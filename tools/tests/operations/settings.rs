@@ -40,6 +40,7 @@ fn old_records_are_removed_by_the_defaults_of_a_channel() {
     let defaults = cluster.configure_channel("logs.*", &["--retention-records", "500"]);
     assert_eq!(setting(&defaults, "retention.records"), ("500".to_owned(), true));
     cluster.json(&["channel", "create", "logs.app", "orders"]);
+
     let records = flights();
     let (hundred, _) = split_lines(&records, 100);
     // A segment ends between two checks only, so the records must not arrive all at once.
@@ -48,6 +49,7 @@ fn old_records_are_removed_by_the_defaults_of_a_channel() {
             cluster.send("logs.app", hundred);
             number(described, "/partitions/0/log_start") > 0
         });
+
     assert_eq!(setting(&described, "retention.records"), ("500".to_owned(), true));
     let [start, end] =
         ["log_start", "high_watermark"].map(|at| number(&described, &format!("/partitions/0/{at}")));
@@ -75,7 +77,8 @@ fn a_later_size_limit_removes_old_records() {
 /// The source has a promise that the new cluster cannot keep, and a batch above the limit of its nodes.
 #[test]
 fn a_smaller_cluster_imports_a_channel_with_all_its_settings() {
-    let (old, new) = (Cluster::of(3), Cluster::of(1));
+    let old = Cluster::of(3);
+    let new = Cluster::of(1);
     let set = [
         "min.insync.replicas=2",
         "max.message.bytes=3000000",
@@ -83,6 +86,7 @@ fn a_smaller_cluster_imports_a_channel_with_all_its_settings() {
         "leader.replication.throttled.replicas=0:1,1:2",
         "segment.bytes=100000",
     ];
+
     old.create("orders", &set.iter().flat_map(|one| ["--set", one]).collect::<Vec<_>>());
     // A line of 2 MB that no codec makes much smaller.
     let letters = (0..2_000_000_u64).scan(1_u64, |state, _| {
@@ -91,11 +95,13 @@ fn a_smaller_cluster_imports_a_channel_with_all_its_settings() {
     });
     let large: Vec<u8> = letters.chain(*b",,,,,,,,,key\n").collect();
     old.send("orders", &large);
+
     let before = old.wait_for(&["channel", "describe", "orders"], "a leader", |described| {
         described["partitions"][0]["leader"].is_u64()
     });
     let leader = number(&before, "/partitions/0/leader");
     old.down();
+
     let data = old.dir().join(format!("node-{leader}/data"));
     new.json(&["import", "orders", "--data-dir", data.to_str().unwrap()]);
     let after = new.json(&["channel", "describe", "orders"]);

@@ -10,8 +10,10 @@ use crate::cluster::{Cluster, eventually, flights, output, tidelog};
 #[test]
 fn no_cluster_is_created_with_a_store_that_cannot_work() {
     let folder = tempfile::tempdir().unwrap();
-    let (dir, file) = (folder.path().join("cluster"), folder.path().join("file"));
+    let dir = folder.path().join("cluster");
+    let file = folder.path().join("file");
     std::fs::write(&file, "not a directory").unwrap();
+
     let missing = format!("file://{}/missing", folder.path().display());
     for (url, code) in [
         (missing, "E1602"),
@@ -33,8 +35,10 @@ fn no_cluster_is_created_with_a_store_that_cannot_work() {
 #[test]
 fn a_cluster_restarts_while_its_store_is_missing_or_hangs() {
     let folder = tempfile::tempdir().unwrap();
-    let (store, away) = (folder.path().join("store"), folder.path().join("away"));
+    let store = folder.path().join("store");
+    let away = folder.path().join("away");
     std::fs::create_dir(&store).unwrap();
+
     let url = format!("file://{}", store.display());
     let cluster = Cluster::with(1, &["--archive", &url]);
     cluster.create("flights", &[]);
@@ -45,6 +49,7 @@ fn a_cluster_restarts_while_its_store_is_missing_or_hangs() {
     cluster.send("flights", &flights());
     cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "0", "--force"]);
     assert!(!store.exists(), "a missing mount does not become an empty archive");
+
     std::fs::rename(&away, &store).unwrap();
     cluster.json(&["backup"]);
     cluster.down();
@@ -53,11 +58,13 @@ fn a_cluster_restarts_while_its_store_is_missing_or_hangs() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let config = cluster.dir().join("node-0/config.toml");
     std::fs::write(&config, std::fs::read_to_string(&config).unwrap().replace(&url, "s3://logs")).unwrap();
+
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
     let settings =
         [("AWS_ENDPOINT", endpoint.as_str()), ("AWS_ALLOW_HTTP", "true"), ("AWS_SKIP_SIGNATURE", "true")];
     let up = output(cluster.command(&["up", "--dir", cluster.text()]).envs(settings));
     assert!(up.status.success(), "{}", String::from_utf8_lossy(&up.stderr));
+
     silent.set_nonblocking(true).unwrap();
     let _waiting = eventually("the node waits for the store", || silent.accept());
     cluster.send("flights", &flights());
@@ -75,6 +82,7 @@ fn a_backup_fails_with_the_cause_if_the_store_keeps_failing() {
     cluster.down();
     drop(store);
     cluster.up();
+
     let refused = cluster.refused(1, &["backup"]);
     assert!(refused.contains("E3277") && refused.contains("E1602"), "a retry cannot help: {refused}");
     cluster.down();
@@ -85,6 +93,7 @@ fn a_backup_fails_with_the_cause_if_the_store_keeps_failing() {
     let settings =
         [("AWS_ENDPOINT", "http://127.0.0.1:1"), ("AWS_ALLOW_HTTP", "true"), ("AWS_SKIP_SIGNATURE", "true")];
     assert!(output(cluster.command(&["up", "--dir", cluster.text()]).envs(settings)).status.success());
+
     let refused = cluster.refused(1, &["backup", "--wait-seconds", "5"]);
     assert!(refused.contains("no progress for 5 s") && refused.contains("store"), "{refused}");
 }

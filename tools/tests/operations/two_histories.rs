@@ -25,6 +25,7 @@ fn recovered_cluster() -> (Cluster, tempfile::TempDir, String) {
     save("first", 0..100);
     cluster.down();
     assert!(std::process::Command::new("cp").arg("-a").args([&data, &earlier]).status().unwrap().success());
+
     cluster.up();
     save("discarded", 100..200);
     save("discarded-too", 200..300);
@@ -34,6 +35,7 @@ fn recovered_cluster() -> (Cluster, tempfile::TempDir, String) {
     for file in objects(&data.join("raft"), "/raft/") {
         std::fs::write(&file, vec![0xa5; std::fs::read(&file).unwrap().len()]).unwrap();
     }
+
     cluster.json(&["cluster", "recover", "--data-dir", data.to_str().unwrap(), "--accept-loss", "--yes"]);
     cluster.up();
     save("second", 1_100..1_250);
@@ -59,6 +61,7 @@ fn records_that_a_recovery_has_discarded_fill_no_gap() {
         assert_eq!(restored["partitions"][0]["lost"], json!([[100, 250]]), "{restored}");
         assert!(new.consume(&[point[0], "--until-end"]) == [records(0..100), records(1_250..1_300)].concat());
     }
+
     new.json(&[&["restore"][..], &from, &["before", "--backup", "discarded"]].concat());
     assert!(new.consume(&["before", "--until-end"]) == records(0..200));
 }

@@ -41,9 +41,11 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
     let old = &*release(&cluster, APPLY_VERSION);
     let new = &*release(&cluster, TEST_APPLY_VERSION);
     cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", old]);
+
     let mut stream = Stream::begin(&cluster);
     cluster.kill(0);
     cluster.up();
+
     let restart = |node: u64, program: &str| {
         let node = node.to_string();
         cluster.json(&["cluster", "transfer-leader", "--node", &node]);
@@ -52,6 +54,7 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
     let look = ["cluster", "status"];
     let set_cursor = ["cursor", "set", "flights", TEST_CURSOR, "0"];
     let [before, newest] = [APPLY_VERSION, TEST_APPLY_VERSION].map(u64::from);
+
     for (node, knows) in [(0, [before; 3]), (1, [newest, before, before]), (2, [newest, newest, before])] {
         cluster.wait_for(&look, "the nodes' apply versions", |status| support(status, knows));
         cluster.wait_for(&set_cursor, "the cursor needs the new apply version on all nodes", |answer| {
@@ -63,9 +66,11 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
             stream.go_on(100);
             restart(0, new);
         }
+
         restart(node, new);
         stream.go_on(400);
     }
+
     cluster.wait_for(&set_cursor, "all groups use the new apply version", |answer| {
         answer.get("error").is_none()
     });
@@ -82,6 +87,7 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
     cluster.wait_for(&[&["up"], &shortly[..]].concat(), "the member is refused", |answer| {
         ["E1134", "E1266", &supports].iter().any(|text| failed_with(answer, text))
     });
+
     // The refused node has ended, so it has no leadership to transfer.
     cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "1", "--tidelogd", new]);
     let add = [&["cluster", "add-node"], &shortly[..]].concat();
@@ -93,7 +99,8 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
 
 /// The time of the last change of everything below `dir`, and the bytes of each file.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, (std::time::SystemTime, Option<Vec<u8>>)> {
-    let (mut found, mut unvisited) = (BTreeMap::new(), vec![dir.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut unvisited = vec![dir.to_owned()];
     while let Some(path) = unvisited.pop() {
         unvisited.extend(std::fs::read_dir(&path).into_iter().flatten().map(|entry| entry.unwrap().path()));
         let content = (path.metadata().unwrap().modified().unwrap(), std::fs::read(&path).ok());
@@ -129,6 +136,7 @@ fn an_old_release_refuses_a_newer_apply_version_before_it_changes_a_byte() {
     cluster.down();
     cluster.configure("[checkpoint]\nseconds = 86400\n");
     cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", new]);
+
     let data = cluster.dir().join("node-0/data");
     eventually("a checkpoint has the new apply version", || {
         let mut kept = Engine::peek_checkpoints(&OsStorage, &data);
@@ -152,9 +160,11 @@ fn files_of_a_newer_release_are_refused_before_a_byte_changes() {
     let data = cluster.dir().join("node-0/data");
     let (checkpoint, read) = Engine::peek_checkpoints(&OsStorage, &data).last().unwrap();
     let newer_rules = Checkpoint { apply_version: 99, ..read.unwrap() }.encode().to_vec();
+
     // Offsets: docs/formats/checkpoint.md and identity.md.
     let mut newer_checkpoint = std::fs::read(&checkpoint).unwrap();
     newer_checkpoint[8] = 99;
+
     let (checked, crc) = newer_checkpoint.split_last_chunk_mut().unwrap();
     *crc = crc32c::crc32c(checked).to_le_bytes();
     let identity = data.join("identity/a");

@@ -51,6 +51,7 @@ impl Expected {
         if let Some(key) = &self.master_key {
             std::fs::write(dir.join("master.keys"), key).unwrap();
         }
+
         let encrypt = self.master_key.is_some();
         Shape { nodes: Some(1), base_port: Some(base_port), encrypt, ..Shape::default() }
     }
@@ -88,7 +89,8 @@ fn expected(release: &Path) -> Expected {
 
 /// A copy of `data` and `archive` of the release, and the URL of that archive.
 fn unpack(release: &Path) -> (tempfile::TempDir, String) {
-    let (copy, packed) = (tempfile::tempdir().unwrap(), release.join("sample.tar.gz"));
+    let copy = tempfile::tempdir().unwrap();
+    let packed = release.join("sample.tar.gz");
     let packed = flate2::read::GzDecoder::new(std::fs::File::open(packed).unwrap());
     tar::Archive::new(packed).unpack(copy.path()).unwrap();
     let url = format!("file://{}", copy.path().join("archive").display());
@@ -129,6 +131,7 @@ fn compare<'a>(cluster: &Cluster, checks: impl Iterator<Item = &'a Check>) {
             if command.iter().take(2).eq(["group", "describe"]) {
                 objects.iter_mut().for_each(remove_unread_partitions);
             }
+
             let found = Value::Array(objects);
             if ended.status.success() && agrees(&found, prints) { Ok(()) } else { Err(found) }
         });
@@ -168,7 +171,8 @@ fn check_retry(cluster: &Cluster, Written { channel, end }: &Written) {
 #[test]
 fn the_data_directory_of_every_release_opens_with_all_its_contents() {
     for release in releases() {
-        let ((copy, url), expected) = (unpack(&release), expected(&release));
+        let (copy, url) = unpack(&release);
+        let expected = expected(&release);
         let data = copy.path().join("data");
         let owner = Identity::read(&OsStorage, &data).unwrap().identity;
         let cluster = Cluster::prepared(|dir, base_port| {
@@ -192,7 +196,8 @@ fn the_data_directory_of_every_release_opens_with_all_its_contents() {
 #[test]
 fn the_archive_of_every_release_restores_its_backup_and_its_newest_state() {
     for release in releases() {
-        let ((_copy, url), expected) = (unpack(&release), expected(&release));
+        let (_copy, url) = unpack(&release);
+        let expected = expected(&release);
         for point in [&["--backup", &expected.backup][..], &[]] {
             let cluster = Cluster::prepared(|dir, base_port| {
                 let shape = Shape { groups: Some(1), ..expected.single_node(dir, base_port) };
@@ -233,6 +238,7 @@ fn the_configuration_keys_and_metrics_of_every_release_still_exist() {
         let is_of_name = |letter: char| letter.is_alphanumeric() || "_.".contains(letter);
         text.split(|letter| !is_of_name(letter)).map(str::to_owned).collect()
     };
+
     for release in releases() {
         let expected = expected(&release);
         for (names, known) in [(expected.keys, words(&keys)), (expected.metrics, words(&metrics))] {

@@ -63,9 +63,11 @@ impl Buckets {
         };
         let mut key = (direction, own);
         let mut table = self.0.lock();
+
         if !table.buckets.contains_key(&key) && !table.make_space(now) && is_default {
             key.1.client_id = Some(Name::Default);
         }
+
         let bucket = table.buckets.entry(key).or_insert_with(|| Arc::new(Bucket::new(rate, now)));
         bucket.balance(now).rate = rate;
         Some(Arc::clone(bucket))
@@ -260,7 +262,8 @@ mod tests {
 
     #[test]
     fn invented_client_ids_neither_grow_the_table_nor_cancel_a_debt() {
-        let (quotas, buckets): (Quotas, _) = ([quota(Some("*"), Some("*"), 1000)].into(), Buckets::default());
+        let quotas: Quotas = [quota(Some("*"), Some("*"), 1000)].into();
+        let buckets = Buckets::default();
         let of = |user: &str, client_id: &str, now| {
             buckets.of(&quotas, user, Some(client_id), Direction::Produce, now).unwrap()
         };
@@ -269,6 +272,7 @@ mod tests {
         for number in 0..BUCKETS_MAX + 10 {
             of("eve", &number.to_string(), SECOND).take(1000, 0, SECOND);
         }
+
         assert_eq!(count(), BUCKETS_MAX + 1);
         assert!(of("eve", "another", SECOND).debt(SECOND) > 10 * SECOND);
         assert_eq!(of("ann", "shop", SECOND).debt(SECOND), Duration::ZERO);

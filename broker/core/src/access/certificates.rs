@@ -80,6 +80,7 @@ impl<'a> Access<'a> {
                 None => self.context.effects().sleep(PAUSE).await,
             }
         };
+
         if watched.wait_for(|catalogue| catalogue.revoked().contains_key(&peer.id)).await.is_err() {
             // The node stops, and ends all connections itself.
             std::future::pending::<()>().await;
@@ -121,6 +122,7 @@ impl<'a> Access<'a> {
             self.shared.admin_certificate.get().map(|admin| admin.own(CertificatePurpose::Admin)),
         ];
         let connected = self.shared.certificates.connected.lock();
+
         Ok(CertificateStatus {
             node: self.context.node(),
             own: own.into_iter().flatten().collect(),
@@ -159,8 +161,9 @@ impl<'a> Access<'a> {
         if self.context.certificate == Some(id) {
             return Err(BrokerError::OwnCertificate { id });
         }
-        let (catalogue, connected) =
-            (self.context.confirmed_catalogue(Operation::Alter).await?, self.context.connected());
+
+        let catalogue = self.context.confirmed_catalogue(Operation::Alter).await?;
+        let connected = self.context.connected();
         let answers = self.shared.forwarding.own().ask_all(typed::certificates(), REPORTS_MAX).await;
         let statuses: Vec<CertificateStatus> = answers.into_iter().map(|(_, status)| status).collect();
         let silent = connected.into_iter().filter(|node| statuses.iter().all(|status| status.node != *node));
@@ -218,6 +221,7 @@ pub(crate) fn judge(
             });
         }
     }
+
     let id_of = |status: &CertificateStatus| status.own(CertificatePurpose::Node).map(|own| own.id);
     let holder = statuses.iter().find(|status| id_of(status) == Some(id)).map(|status| status.node);
     // A node whose certificate was revoked a moment ago may still have answered.
@@ -229,6 +233,7 @@ pub(crate) fn judge(
     let groups = catalogue.groups().map(|(group, _)| group);
     let mut lost = groups
         .filter(|group| has_majority(catalogue, *group, &before) && !has_majority(catalogue, *group, &after));
+
     match (lost.next(), silent.first(), holder) {
         (Some(_), Some(node), _) => Err(not_ready!("the certificate of node {node}")),
         (Some(group), None, Some(node)) => {
@@ -249,6 +254,7 @@ fn has_majority(catalogue: &Catalogue, group: GroupId, alive: &BTreeSet<NodeId>)
     if let Some(reported) = &placement.reported {
         return suffices(&reported.voters) && (reported.outgoing.is_empty() || suffices(&reported.outgoing));
     }
+
     let wanted = placement.wanted().filter(|(_, replica)| replica.want == Want::Voter);
     suffices(&wanted.map(|(id, _)| id).collect::<Vec<_>>())
 }

@@ -92,7 +92,8 @@ impl Access<'_> {
     /// The meter for a connection of this client.
     #[must_use]
     pub fn meter(self) -> Meter {
-        let (context, shared) = (Arc::clone(self.context), Arc::clone(self.shared));
+        let context = Arc::clone(self.context);
+        let shared = Arc::clone(self.shared);
         Meter { context, shared, fetches: Mutex::default() }
     }
 
@@ -121,6 +122,7 @@ impl Access<'_> {
         if self.context.principal.is_none() || !(searches || request.takes_payload()) {
             return answer(request).await;
         }
+
         let meter = self.meter();
         let turn = async {
             if searches { meter.admit_page().await } else { meter.admit_produce(None, bytes).await }
@@ -129,6 +131,7 @@ impl Access<'_> {
         let late =
             |_| BrokerError::OverQuota { node: self.context.node(), seconds: wait_max.as_secs() }.reply();
         let Some(mut admitted) = turn.map_err(late)? else { return answer(request).await };
+
         if !searches {
             admitted.settle_produce();
         }
@@ -137,6 +140,7 @@ impl Access<'_> {
             let burst = u32::try_from(meter.fetch_bytes_max(&admitted)).unwrap_or(u32::MAX);
             search.bytes_max = search.bytes_max.min(burst);
         }
+
         let answered = answer(request).await;
         if let (true, Ok(page)) = (searches, &answered) {
             meter.settle_fetch(&mut admitted, None, shown_bytes(page));
@@ -184,7 +188,8 @@ impl Meter {
         timeout: Duration,
         backlog: Duration,
     ) -> Option<Admitted> {
-        let (effects, since) = (self.context.effects(), self.now());
+        let effects = self.context.effects();
+        let since = self.now();
         while self.context.may_write() && !self.context.is_stopping() {
             let waited = self.now().saturating_sub(since);
             let open = until_expiry(waited, timeout).min(until_expiry(waited + backlog, timeout));
@@ -192,6 +197,7 @@ impl Meter {
                 effects.sleep(SLEEP_MAX).await;
                 continue;
             }
+
             let turn = self.admit(Direction::Produce, client_id, wide(bytes), since);
             if let Ok(admitted) = effects.timeout(open, turn).await {
                 return admitted;
@@ -259,6 +265,7 @@ impl Meter {
                 if !Arc::ptr_eq(&self.bucket(direction, client_id)?, &bucket) {
                     break;
                 }
+
                 let now = self.now();
                 let debt = bucket.debt(now);
                 if debt.is_zero() {
@@ -266,6 +273,7 @@ impl Meter {
                     self.count(direction, "enforced", now.saturating_sub(since));
                     return Some(Admitted { bucket: Arc::clone(&bucket), direction, prepaid: bytes });
                 }
+
                 tokio::select! {
                     biased;
                     () = self.context.stopped() => return None,

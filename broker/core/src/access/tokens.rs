@@ -87,7 +87,8 @@ impl Access<'_> {
 
     /// The second half of [`Access::log_in_with_token`], for a token that the console has verified.
     pub fn admit_token(self, verified: Result<TokenLogin, TokenError>) -> Result<TokenLogin, TokenError> {
-        let (login, counts) = (verified.and_then(|login| self.check_holder(login)), self.context.counts());
+        let login = verified.and_then(|login| self.check_holder(login));
+        let counts = self.context.counts();
         match &login {
             Ok(_) => counts.tokens_accepted.inc(),
             Err(TokenError::Refused(_)) => counts.tokens_refused.inc(),
@@ -118,12 +119,14 @@ impl Access<'_> {
         if let Some(role) = login.roles.iter().find(|role| !Principal::is_role(role)) {
             return Err(Refusal::Roles(format!("the role {}", quoted(role))).into());
         }
+
         // Only an entry with the prefix is meant for a token. `user:*` may be older than the provider.
         let tokens = self.tokens().ok_or(Refusal::NoProvider)?;
         let prefix = tokens.prefix_of(&login.user);
         let user = Principal::User(login.user.clone());
         let is_meant = |admin: &Principal| matches!(admin, Principal::User(name) if !prefix.is_empty() && name.starts_with(prefix));
         let entries = || self.context.admins().iter().filter(|admin| admin.covers(&user));
+
         if entries().next().is_some() && !entries().any(is_meant) {
             return Err(Refusal::Taken {
                 user: login.user,
@@ -131,6 +134,7 @@ impl Access<'_> {
             }
             .into());
         }
+
         let catalogue =
             self.context.access_catalogue().map_err(|error| TokenError::Undecided(ErrorText::of(&error)))?;
         if catalogue.user(&login.user).is_some() {

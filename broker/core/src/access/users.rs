@@ -117,6 +117,7 @@ impl Access<'_> {
                 self.check_revocation(*id).await?;
             }
         }
+
         let answer = if catalogue.keeps_removed(&item) { Answer::StaysRemoved } else { Answer::Done };
         self.propose_access(AccessChange::Restore(item)).await?;
         drop(turn);

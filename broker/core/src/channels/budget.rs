@@ -21,7 +21,8 @@ impl Channels<'_> {
         let Some(client) = self.context.limited_client().filter(|_| partitions > 0) else {
             return Ok(Vec::new());
         };
-        let (catalogue, shares) = (self.context.attached()?.catalogue(), self.shared);
+        let catalogue = self.context.attached()?.catalogue();
+        let shares = self.shared;
         let may_create_any = || self.context.may(Operation::Create, ResourceKind::Cluster, "");
         let is_own = |channel: &&Channel| {
             let may = |operation| self.context.may(operation, ResourceKind::Channel, &channel.name);
@@ -38,6 +39,7 @@ impl Channels<'_> {
                 )
             })
         };
+
         Ok(vec![
             admit("channels", &shares.channels, channels, |_| 1)?,
             admit("partitions", &shares.partitions, partitions, |channel| channel.partitions().into())?,

@@ -128,6 +128,7 @@ impl Channels<'_> {
             ChannelRef::Name(name) => self.context.check_channel(operation, name)?,
             ChannelRef::Uuid(_) => self.context.check_lists()?,
         }
+
         let found = match channel {
             ChannelRef::Name(name) => catalogue.channel(name),
             ChannelRef::Uuid(uuid) => {
@@ -139,6 +140,7 @@ impl Channels<'_> {
                     .filter(|found| self.context.may(Operation::Describe, ResourceKind::Channel, &found.name))
             }
         };
+
         let Some(found) = found.filter(|found| found.is_live()) else {
             let name = match channel {
                 ChannelRef::Name(name) => name.to_owned(),
@@ -146,6 +148,7 @@ impl Channels<'_> {
             };
             return Err(BrokerError::UnknownChannel { name });
         };
+
         Ok(FoundChannel {
             generation: found.generation,
             handle: handle.clone(),

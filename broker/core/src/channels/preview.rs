@@ -44,6 +44,7 @@ impl Channels<'_> {
         } else {
             self.context.catch_up_catalogue().await;
         }
+
         let Some(asked) = change.partitions else { return Ok(()) };
         let catalogue = self.context.open()?.catalogue();
         let channel = existing(&catalogue, name)?;
@@ -77,6 +78,7 @@ pub(crate) fn affected<'a>(
             .into_iter()
             .collect());
     };
+
     let mut defaults = catalogue.defaults_of(prefix).cloned().unwrap_or_default();
     defaults.change(set, &reset);
     let changed = catalogue.with_defaults(prefix, defaults);
@@ -108,6 +110,7 @@ fn compare<'a>(
         tombstones_ms: shorter(Setting::DeleteRetentionMs).filter(|_| stays_compacted),
         ..ChannelPreview::default()
     };
+
     let limits = StricterLimits::between(before, after);
     let is_affected =
         limits != StricterLimits::default() || preview.unused_ms.is_some() || preview.affects_any_record();

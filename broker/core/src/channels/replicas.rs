@@ -33,6 +33,7 @@ impl Channels<'_> {
         if ![1, 3, 5].contains(&count) {
             return refused("allowed are 1, 3 and 5");
         }
+
         let promised = catalogue.settings(channel).number(Setting::MinInsyncReplicas);
         if count < catalogue.copies(channel) && promised > i64::from(majority(count)) {
             return refused("lower its `min.insync.replicas` first");
@@ -42,6 +43,7 @@ impl Channels<'_> {
         {
             return refused(&reason.to_string());
         }
+
         let change = ChannelChange::Replicas { count };
         self.context.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await.map(drop)
     }
@@ -53,6 +55,7 @@ impl Channels<'_> {
         if !self.context.catch_up_catalogue().await {
             return Err(not_ready!("the meta group"));
         }
+
         let catalogue = self.context.open()?.catalogue();
         let channel = existing(&catalogue, name)?;
         let replicas = catalogue.copies(channel);
@@ -69,6 +72,7 @@ pub(super) fn assured(catalogue: &Catalogue, channel: &Channel) -> u32 {
     if catalogue.replication(channel) == Replication::Auto {
         return intended;
     }
+
     let groups = channel.logs().filter_map(|(_, group)| catalogue.group(group));
     let voters = groups.filter_map(|known| Some(known.reported.as_ref()?.voters.len().min(known.voters())));
     voters.filter_map(|count| u32::try_from(count).ok()).fold(intended, u32::min)

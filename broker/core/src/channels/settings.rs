@@ -176,18 +176,22 @@ impl Channels<'_> {
         if !is_current && changes.values().any(is_relative) {
             return Err(not_ready!("the newest value of a list of `{name}`"));
         }
+
         let catalogue = self.context.open()?.catalogue();
         if generation.is_some() {
             super::check_generation(generation, existing(&catalogue, name)?.generation)?;
         }
+
         let subject = self.subject(&catalogue, name)?;
         let (set, mut reset) = resolved(changes, &catalogue.settings_with(subject.name, subject.own))?;
         self.check_promises(&set, subject.replicas)?;
+
         let mut after = subject.own.clone();
         after.change(set.clone(), &reset);
         if catalogue.names_audit_log(name) && !suits_audit_log(&after) {
             return Err(self.context.protect_audit_log());
         }
+
         // A queue that changed its mind about a record would deliver it twice, or never.
         if after.delays() != subject.own.delays() {
             let allowed = "only the value with which a channel was created";
@@ -196,6 +200,7 @@ impl Channels<'_> {
         if subject.replicas.is_none() && after.is_read_only() {
             return Err(refused(Setting::ReadOnly, "true", "`true` only for single channels"));
         }
+
         // The newer settings need apply version 2, and tools reset all that they know.
         reset.retain(|setting| *setting < Setting::DeliveryDelay || subject.own.get(*setting).is_some());
         if only_check {
@@ -204,6 +209,7 @@ impl Channels<'_> {
             }
             return Ok(());
         }
+
         let command = match name.strip_suffix(ANY) {
             Some(prefix) => MetaCommand::ChangeDefaults { prefix: prefix.to_owned(), set, reset },
             None => {
@@ -211,11 +217,13 @@ impl Channels<'_> {
                 MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } }
             }
         };
+
         let deadline = self.context.deadline();
         // Tools that keep topics equal send the same values again and again.
         if !is_current || after != *subject.own {
             self.context.change_catalogue(command).await?;
         }
+
         let fenced = |_: &&Channel| after.is_read_only() && changes.contains_key(Setting::ReadOnly.name());
         let Some(&Channel { generation, .. }) = catalogue.channel(name).filter(fenced) else { return Ok(()) };
         self.context.until(deadline, |now| now.is_read_only_everywhere(generation)).await
@@ -240,7 +248,8 @@ impl Channels<'_> {
     }
 
     fn describe(self, catalogue: &Catalogue, subject: &Subject<'_>) -> Vec<DescribedSetting> {
-        let (all, has_archive) = (catalogue.settings_with(subject.name, subject.own), self.has_archive());
+        let all = catalogue.settings_with(subject.name, subject.own);
+        let has_archive = self.has_archive();
         let of_node = BTreeMap::from([
             (Setting::MaxMessageBytes, self.context.limits().batch_bytes.to_string()),
             (Setting::SegmentBytes, all.segment_bytes(subject.segment_bytes).to_string()),
@@ -258,6 +267,7 @@ impl Channels<'_> {
             let has_effect = setting.support() != Support::Stored && !lacks_archive;
             Some(DescribedSetting { setting, value, source, has_effect })
         };
+
         let mut described: Vec<_> = Setting::ALL.iter().copied().filter_map(describe).collect();
         described.sort_unstable_by_key(|described| described.setting.name());
         described
@@ -266,7 +276,8 @@ impl Channels<'_> {
     /// Refuses values that promise more than this cluster does for a channel with `replicas`. A prefix has
     /// no number, and may promise only what holds for every channel in every cluster.
     fn check_promises(self, set: &Settings, replicas: Option<u32>) -> Result<(), BrokerError> {
-        let (wanted, majority) = (set.number(Setting::MinInsyncReplicas), majority(replicas.unwrap_or(1)));
+        let wanted = set.number(Setting::MinInsyncReplicas);
+        let majority = majority(replicas.unwrap_or(1));
         if wanted > i64::from(majority) {
             let allowed = match replicas {
                 Some(replicas) => format!("at most {majority}, the majority of {replicas} replicas"),
@@ -322,7 +333,8 @@ pub(super) fn resolved(
     changes: &BTreeMap<String, SettingChange>,
     current: &Settings,
 ) -> Result<(Settings, Vec<Setting>), BrokerError> {
-    let (mut set, mut reset) = (Settings::new(), Vec::new());
+    let mut set = Settings::new();
+    let mut reset = Vec::new();
     for (name, change) in changes {
         let setting = named(name)?;
         match change {
@@ -332,7 +344,9 @@ pub(super) fn resolved(
                 if setting.value_type() != ValueType::List {
                     return Err(refused(setting, text, "only a whole new value, because it is no list"));
                 }
-                let (before, named) = (text_of(current, setting), setting.text(&parsed(setting, text)?));
+
+                let before = text_of(current, setting);
+                let named = setting.text(&parsed(setting, text)?);
                 let before = before.unwrap_or_default();
                 let mut list: Vec<_> =
                     items(&before).filter(|item| !items(&named).any(|one| one == *item)).collect();

@@ -44,6 +44,7 @@ impl<'a> ClusterAdmin<'a> {
         let replicas =
             coming.iter().filter(|step| !step.for_balance).take(MOVES_MAX).map(Move::to_string).collect();
         let mut leaders = Vec::new();
+
         for step in hand_overs(handle) {
             if !dry_run && handle.leader(step.group) == Some(self.context.node()) {
                 handle.transfer(step.group, step.to, self.context.limits().request).await?;
@@ -58,14 +59,18 @@ impl<'a> ClusterAdmin<'a> {
     pub(crate) async fn balance_plan(self, health: &Health) -> Result<BalancePlan, BrokerError> {
         let handle = self.meta_leader(Operation::Describe)?;
         // Loads that arrive during the dry run must not vouch for it.
-        let (catalogue, loads, nodes) = (handle.catalogue(), handle.loads(), node_loads(handle));
+        let catalogue = handle.catalogue();
+        let loads = handle.loads();
+        let nodes = node_loads(handle);
         let is_measured = loads.covers(&catalogue)
             && !loads.awaits_rates()
             && nodes.iter().all(|node| node.stored_bytes.is_some())
             && catalogue.groups_in_use().into_iter().all(|group| loads.leader(group).is_some());
         let coming = handle.coming_moves().await.ok_or(ProposeError::Stopping)?;
-        let (set, mut reasons) = (catalogue.balance(), failures(&catalogue, &handle.connected(), health));
+        let set = catalogue.balance();
+        let mut reasons = failures(&catalogue, &handle.connected(), health);
         let mut moves = hand_overs(handle);
+
         // With a failure, a preferred leader that lags may never take over.
         moves.retain(|step| {
             reasons.is_empty()
@@ -76,11 +81,13 @@ impl<'a> ClusterAdmin<'a> {
         });
         moves.extend(coming.iter().map(planned));
         moves.iter_mut().for_each(|step| step.bytes_done = bytes_done(step, health).unwrap_or(0));
+
         let has_duties = coming.iter().any(|step| !step.for_balance);
         // Moves for the balance follow the duties, so they say nothing about those.
         if !coming.iter().any(|step| step.under_way || (step.for_balance && !has_duties)) {
             reasons.extend(self.obstacles().await?);
         }
+
         self.context.check_leads(handle, GroupId::META)?;
         let facts = Facts {
             is_stuck: health.findings.iter().any(|finding| finding.kind == FindingKind::MoveStuck),
@@ -91,6 +98,7 @@ impl<'a> ClusterAdmin<'a> {
             is_paused: set.paused,
             is_measured,
         };
+
         let leaders = nodes.iter().filter(|node| node.partitions_led > 0).count();
         let left = estimate(&moves, leaders, set.copy_bytes_per_second, |group| loads.leader(group))
             .filter(|_| is_measured || !coming.is_empty());
@@ -114,7 +122,9 @@ impl<'a> ClusterAdmin<'a> {
     /// What prevents further moves, one line each.
     pub(crate) async fn obstacles(self) -> Result<Vec<String>, BrokerError> {
         let handle = self.meta_leader(Operation::Describe)?;
-        let (catalogue, alive, loads) = (handle.catalogue(), handle.connected(), handle.loads());
+        let catalogue = handle.catalogue();
+        let alive = handle.connected();
+        let loads = handle.loads();
         let found = self
             .context
             .effects()
@@ -170,7 +180,8 @@ const fn state(facts: Facts) -> BalanceState {
 
 /// The groups whose preferred leader is connected, has space and has good enough links, but does not lead.
 fn hand_overs(handle: &NodeHandle) -> Vec<PlannedMove> {
-    let (loads, alive) = (handle.loads(), handle.connected());
+    let loads = handle.loads();
+    let alive = handle.connected();
     let hand_overs =
         placement::preferred_leaders(&handle.catalogue()).into_iter().filter_map(|(group, to)| {
             let from = handle.leader(group).or_else(|| loads.leader(group))?;
@@ -218,10 +229,12 @@ fn estimate(
     sender: impl Fn(GroupId) -> Option<NodeId>,
 ) -> Option<(u64, u64)> {
     let mut by_sender = BTreeMap::<NodeId, u64>::new();
-    let (mut by_receiver, mut copies) = (BTreeMap::<NodeId, u64>::new(), 0);
+    let mut by_receiver = BTreeMap::<NodeId, u64>::new();
+    let mut copies = 0;
     for step in moves {
         let Some(to) = step.to else { continue };
-        let (left, sum) = (step.bytes?.saturating_sub(step.bytes_done), by_receiver.entry(to).or_default());
+        let left = step.bytes?.saturating_sub(step.bytes_done);
+        let sum = by_receiver.entry(to).or_default();
         *sum = sum.saturating_add(left);
         copies += usize::from(left > 0);
         if let Some(from) = sender(step.group) {
@@ -229,6 +242,7 @@ fn estimate(
             *queued = queued.saturating_add(left);
         }
     }
+
     let all = by_receiver.values().copied().fold(0, u64::saturating_add);
     let sent = by_sender.into_values().fold(all.div_ceil(wide(leaders.min(copies).max(1))), u64::max);
     let seconds = match limit {
@@ -301,6 +315,7 @@ mod tests {
                 ..planned(&Move { group: GroupId(1), kind, bytes, under_way: true, for_balance: true })
             }
         };
+
         let mut moves = vec![copy(3, Some(100), 30), copy(3, Some(20), 0), copy(4, Some(80), 0)];
         assert_eq!(estimate(&moves, 1, Some(10), |_| None), Some((170, 17)));
         assert_eq!(

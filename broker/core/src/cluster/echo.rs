@@ -24,6 +24,7 @@ impl ClusterAdmin<'_> {
             let reason = format!("an echo of {} bytes, the limit is {ECHO_BYTES_MAX}", payload.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
+
         let Some(peer) = through else { return Ok(None) };
         let took = self.context.open()?.echo(peer, payload, PEER_MAX).await;
         let took = took.map_err(|error| not_ready!("the way to node {peer} ({error})"))?;

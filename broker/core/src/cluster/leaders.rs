@@ -73,7 +73,8 @@ impl ClusterAdmin<'_> {
         groups: BTreeSet<GroupId>,
         within: Duration,
     ) -> Result<BTreeMap<GroupId, Election>, BrokerError> {
-        let (effects, deadline) = (self.context.effects(), self.context.effects().after(within));
+        let effects = self.context.effects();
+        let deadline = self.context.effects().after(within);
         let preferred =
             placement::preferred_leaders(&*self.context.confirmed_catalogue(Operation::Alter).await?);
         let elections = stream::iter(groups).map(|group| {
@@ -82,6 +83,7 @@ impl ClusterAdmin<'_> {
                 if effects.has_passed(deadline) {
                     return (group, Election::TimedOut);
                 }
+
                 let elected = effects.by(deadline, Box::pin(self.elect(group, to))).await;
                 (group, elected.unwrap_or(Election::TimedOut))
             }
@@ -96,11 +98,13 @@ impl ClusterAdmin<'_> {
         if !self.context.connected().contains(&to) {
             return Election::Unavailable(format!("the preferred leader, node {to}, is not connected"));
         }
+
         // For its target, this request only checks that it leads.
         let transfer = || Request::TransferLeader { group, to };
         if self.forwarder.call_node(to, transfer()).await.is_ok() {
             return Election::NotNeeded;
         }
+
         let handed = self.forwarder.route(transfer(), Bytes::new()).await;
         match (self.forwarder.call_node(to, transfer()).await, handed) {
             (Ok(_), _) => Election::Done,
@@ -124,6 +128,7 @@ impl ClusterAdmin<'_> {
         if handle.catalogue().group(group).is_none() {
             return Err(invalid_request!("there is no group {group}"));
         }
+
         // An election may have moved the leadership there already.
         if to == self.context.node() {
             return self.context.check_leads(handle, group);

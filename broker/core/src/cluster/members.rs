@@ -34,6 +34,7 @@ impl ClusterAdmin<'_> {
             );
             return Err(BrokerError::Unsafe { node, reason });
         }
+
         let catalogue = handle.catalogue();
         let for_zones = || placement::refuse_for_zones(&catalogue, node).filter(|_| !force);
         if let Some(reason) =

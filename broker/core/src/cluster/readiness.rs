@@ -150,8 +150,9 @@ impl ClusterAdmin<'_> {
         } else {
             Stage::Joining
         };
-        let (fetched, reused) =
-            (&self.context.metrics().snapshot_bytes_fetched, &self.context.metrics().snapshot_bytes_reused);
+
+        let fetched = &self.context.metrics().snapshot_bytes_fetched;
+        let reused = &self.context.metrics().snapshot_bytes_reused;
         Readiness {
             ready: stage == Stage::Serving,
             stage,

@@ -67,10 +67,12 @@ impl ClusterAdmin<'_> {
         let handle = self.context.open()?;
         let catalogue = handle.catalogue();
         let nodes: Vec<_> = catalogue.nodes().map(node_info).collect();
+
         // A catalogue without nodes has not arrived yet. To answer "no channels" would be a guess.
         if nodes.is_empty() {
             return Err(not_ready!("the catalogue"));
         }
+
         let channels = self.channels(handle, &catalogue, wanted);
         Ok(MetadataInfo { cluster: handle.identity().cluster, nodes, channels })
     }
@@ -136,6 +138,7 @@ impl ClusterAdmin<'_> {
         let identity = handle.identity();
         let readiness = self.readiness().await;
         let mut logs = if with_logs { self.logs(handle) } else { Vec::new() };
+
         if with_logs {
             // They wait for other work on the disk, and the rest of the answer must not.
             let sizes = self.context.effects().timeout(SIZES_MAX, self.records.log_sizes(|_, _| true)).await;
@@ -143,6 +146,7 @@ impl ClusterAdmin<'_> {
             let sizes: BTreeMap<LogId, u64> = sizes.into_iter().map(|size| (size.log, size.bytes)).collect();
             logs.iter_mut().for_each(|info| info.bytes = sizes.get(&info.log).copied());
         }
+
         let info = handle.catalogue().node(identity.node).map(node_info);
         Ok(NodeStatus {
             // Before its registration the catalogue has no addresses of the node. The client knows
@@ -231,7 +235,8 @@ fn disk_info(metrics: &NodeMetrics) -> DiskInfo {
 fn removed_info(metrics: &NodeMetrics) -> Vec<RemovedInfo> {
     let removed = RETENTION.into_iter().filter_map(|setting| {
         let removed = metrics.removed_by(setting)?;
-        let (records, bytes) = (removed.records.get(), removed.bytes.get());
+        let records = removed.records.get();
+        let bytes = removed.bytes.get();
         (records > 0).then(|| RemovedInfo { setting: setting.name().to_owned(), records, bytes })
     });
     removed.collect()
@@ -288,6 +293,7 @@ fn replicas(handle: &NodeHandle, catalogue: &Catalogue, group: GroupId) -> Vec<N
     if let Some(status) = handle.status(group).filter(|status| !status.members.is_empty()) {
         return status.members.replicas.iter().map(|(_, node)| *node).collect();
     }
+
     let wanted = catalogue.group(group).into_iter().flat_map(GroupPlacement::wanted);
     wanted.map(|(_, replica)| replica.node).collect()
 }
@@ -349,6 +355,7 @@ fn member_group(group: GroupId, placement: &GroupPlacement, leader: Option<NodeI
             cluster::Want::Gone => Want::Gone,
         },
     });
+
     // Until its leader has reported, a group has its first members.
     let genesis = || placement.genesis.iter().map(|(id, _)| *id).collect();
     let (voters, learners) = match &placement.reported {

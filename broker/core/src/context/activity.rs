@@ -91,6 +91,7 @@ impl ActivityTable {
             *self.of_clients.entry(activity.client()).or_default() += 1;
             *self.of_kinds.entry(activity.kind).or_default() += 1;
         }
+
         let entry = self.entries.entry(activity).or_insert(Entry { due: Duration::ZERO, time, count: 0 });
         if entry.count == 0 {
             entry.time = time;
@@ -103,12 +104,14 @@ impl ActivityTable {
         if self.entries.contains_key(&activity) {
             return activity;
         }
+
         let client = activity.client();
         let of_kind = self.of_kinds.get(&activity.kind).copied().unwrap_or(0);
         let of_client = self.of_clients.get(&client).copied().unwrap_or(0);
         if of_kind < ENTRIES_MAX && of_client < activity.kind.share() {
             return activity;
         }
+
         let (kind, principal, address) = client;
         let further = Activity { kind, principal, address, subject: None };
         if of_kind < 2 * ENTRIES_MAX || self.entries.contains_key(&further) {
@@ -125,6 +128,7 @@ impl ActivityTable {
             release(&mut self.of_clients, &activity.client());
             release(&mut self.of_kinds, &activity.kind);
         }
+
         let mut due = Vec::new();
         for (activity, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.due <= now) {
             due.push(Counted {
@@ -134,6 +138,7 @@ impl ActivityTable {
             });
             entry.due = now.saturating_add(PERIOD);
         }
+
         due.sort_by_key(|counted| counted.time);
         due
     }
@@ -162,6 +167,7 @@ mod tests {
             |time, count| Counted { activity: refusal("eve", "orders"), time: TimestampMs(time), count };
         table.note(refusal("eve", "orders"), TimestampMs(1));
         assert_eq!(table.take_due(Duration::ZERO), [counted(1, 1)]);
+
         (2..1_002).for_each(|time| table.note(refusal("eve", "orders"), TimestampMs(time)));
         assert_eq!(table.take_due(PERIOD / 2), []);
         assert_eq!(table.take_due(PERIOD), [counted(2, 1_000)]);

@@ -188,11 +188,13 @@ impl Context {
         {
             return Err(BrokerError::AuditLogBehind { waiting: wide(waiting) });
         }
+
         let delay = self.shared.auditing.pace.lock().delay(tenant, self.effects().now());
         let too_long = delay.saturating_sub(self.retry_time());
         if too_long.is_zero() {
             return Ok(());
         }
+
         let after_ms = u32::try_from(too_long.as_millis()).unwrap_or(u32::MAX).max(1);
         Err(BrokerError::TooManyChanges { principal: tenant.clone(), node: self.node(), after_ms })
     }
@@ -255,10 +257,12 @@ impl Context {
             handle.note_request(kind, self.cause(handle), text);
             return Ok(());
         }
+
         let recorded = handle.record_change(kind, self.cause(handle), text);
         if self.is_cut_off() {
             return Err(unrecorded());
         }
+
         match Box::pin(self.effects().by(self.effects().after(time), recorded)).await {
             Some(true) => Ok(()),
             Some(false) | None => Err(unrecorded()),
@@ -276,6 +280,7 @@ impl Context {
         if trims.len() >= TRIMS_MAX {
             trims.clear();
         }
+
         let known = trims.entry(log).or_default();
         *known = to.max(*known);
     }
@@ -288,6 +293,7 @@ fn has_space(actors: Vec<String>, tenant: &str) -> bool {
     for actor in actors {
         *counts.entry(actor).or_default() += 1;
     }
+
     let own = counts.get(tenant).copied().unwrap_or(0);
     let within_shares: usize = counts.into_values().map(|count| count.min(WAITING_OF_ONE_MAX)).sum();
     own < WAITING_OF_ONE_MAX && within_shares < WAITING_FOR_TENANTS_MAX

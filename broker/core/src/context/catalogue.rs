@@ -52,6 +52,7 @@ impl Context {
         if command.makes_events() {
             self.admit_changes(changes_in(&command)).await?;
         }
+
         self.confirm_certificate().await?;
         let command = command.caused_by(self.cause(handle));
         match handle.change_catalogue(command, self.retry_time()).await? {

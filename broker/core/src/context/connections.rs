@@ -156,9 +156,11 @@ impl Context {
             software: OnceLock::new(),
             fetches: Mutex::default(),
         });
+
         if !is_shared {
             self.connection.get_or_init(|| Arc::clone(&open));
         }
+
         let mut all = self.shared.connections.lock();
         let number = all.last_key_value().map_or(0, |(last, _)| last + 1);
         all.insert(number, Arc::clone(&open));
@@ -184,7 +186,8 @@ mod tests {
 
     #[test]
     fn a_channel_without_space_is_unknown_and_old_ones_free_theirs() {
-        let (mut fetches, late) = (Fetches::default(), Generation(u64::MAX));
+        let mut fetches = Fetches::default();
+        let late = Generation(u64::MAX);
         (0..).take(CHANNELS_MAX).for_each(|number| fetches.note(Generation(number), Duration::ZERO));
         let known = |fetches: &Fetches, now| [Generation(0), late].map(|one| fetches.has(one, now));
         assert_eq!(known(&fetches, Duration::ZERO), [Some(true), Some(false)]);

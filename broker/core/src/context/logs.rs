@@ -45,12 +45,13 @@ impl Context {
         let mut current = check_current(self.shared.node, group, handle.status(group).as_deref());
         if !any_replica {
             if matches!(current, Err(BrokerError::NotReady { .. })) {
-                let (statuses, timeout) =
-                    (handle.watch_statuses(), self.effects().sleep(self.limits().request));
+                let statuses = handle.watch_statuses();
+                let timeout = self.effects().sleep(self.limits().request);
                 current = check_settled(self.shared.node, group, statuses, timeout).await;
             }
             current.clone()?;
         }
+
         let reader = handle.reader(log);
         place::check_stays(handle, group, log)?;
         let may_lag = current.is_err();
@@ -70,12 +71,14 @@ async fn check_settled(
         check_current(here, group, status.map(Arc::as_ref))
     };
     let settled = statuses.wait_for(|now| !matches!(check(now), Err(BrokerError::NotReady { .. })));
+
     // After the timeout, the status tells that the node is not ready.
     tokio::select! {
         biased;
         _ = settled => {}
         () = timeout => {}
     }
+
     let now = statuses.borrow();
     check(&now)
 }
@@ -116,6 +119,7 @@ mod tests {
             shown.send_replace(led_by(leader, leader == 0));
             assert_eq!(asked.await.unwrap(), expected);
         }
+
         let shown = watch::Sender::new(led_by(0, false));
         let found = check_settled(here, GROUP, shown.subscribe(), tokio::time::sleep(TIMEOUT)).await;
         assert!(matches!(found, Err(BrokerError::NotReady { .. })), "{found:?}");
@@ -132,6 +136,7 @@ mod tests {
         };
         assert_eq!(check(Some(0), true), Ok(()));
         assert!(matches!(check(Some(0), false), Err(BrokerError::NotReady { .. })));
+
         let elsewhere = ProposeError::NotLeader { group: GROUP, leader: NodeId(2) };
         assert_eq!(check(Some(2), false), Err(elsewhere.into()));
         assert_eq!(check(None, false), Err(ProposeError::NoLeader { group: GROUP }.into()));

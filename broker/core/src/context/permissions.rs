@@ -143,7 +143,8 @@ impl Context {
 
     /// Whether the client may create this channel. A rule for the cluster is enough, unless one for the channel denies it.
     pub(crate) fn may_create(&self, name: &str) -> bool {
-        let (create, kind) = (Operation::Create, ResourceKind::Channel);
+        let create = Operation::Create;
+        let kind = ResourceKind::Channel;
         self.may(create, kind, name)
             || self.may(create, ResourceKind::Cluster, "") && !self.is_denied(create, kind, name)
     }
@@ -201,12 +202,14 @@ impl Context {
     }
 
     fn check_channel_of(&self, operation: Operation, log: LogId) -> Result<(), BrokerError> {
-        let (kind, catalogue) = (ResourceKind::Channel, self.attached()?.catalogue());
+        let kind = ResourceKind::Channel;
+        let catalogue = self.attached()?.catalogue();
         let name = catalogue.name_of(log.generation);
         let allowed = self.allows(operation, kind, name)?;
         if allowed && name.is_none() && !catalogue.was_minted(log.generation) {
             return Err(place::unknown(&catalogue, log));
         }
+
         self.deny_unless(allowed, operation, kind, name, || {
             match name.filter(|name| self.may(Operation::Describe, kind, name)) {
                 Some(name) => Resource { kind, name: name.to_owned() }.to_string(),
@@ -295,8 +298,10 @@ impl Context {
                 if self.confirmation() != Confirmation::Recent {
                     return Err(unconfirmed());
                 }
+
                 self.shared.counts.denied.inc();
-                let (principal, resource) = (principal.clone(), resource());
+                let principal = principal.clone();
+                let resource = resource();
                 let named = name.map(|name| Resource { kind, name: name.to_owned() }.to_string());
                 let is_denied = name.is_some_and(|name| self.is_denied(operation, kind, name));
                 self.log_denial(operation, named.as_ref().unwrap_or(&resource), is_denied);

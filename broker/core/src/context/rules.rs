@@ -81,11 +81,13 @@ impl OwnRules {
         if self.selected_from.as_ptr() == Arc::as_ptr(all) {
             return;
         }
+
         *self = Self {
             attributes: std::mem::take(&mut self.attributes),
             selected_from: Arc::downgrade(all),
             ..Self::default()
         };
+
         let Self { attributes, decisive, allowed, denied, .. } = self;
         for (key, listed) in all.iter().filter(|(key, _)| key.holds_for(principal, attributes)) {
             decisive.roles.extend(key.role_in(&attributes.roles).cloned());
@@ -93,12 +95,14 @@ impl OwnRules {
             let prefix = key.resource.name.strip_suffix('*');
             let name: Arc<str> = prefix.unwrap_or(&key.resource.name).into();
             let table = if key.effect == Effect::Allow { &mut *allowed } else { &mut *denied };
+
             for operation in Operation::ALL.into_iter().filter(|one| key.effect.reaches(listed, *one)) {
                 let names = table.entry((key.resource.kind, operation)).or_default();
                 let set = if prefix.is_some() { &mut names.prefixes } else { &mut names.whole };
                 set.insert(Arc::clone(&name));
             }
         }
+
         allowed.values_mut().chain(denied.values_mut()).for_each(Names::drop_covered);
         allowed.retain(|place, names| {
             if let Some(denied) = denied.get(place) {

@@ -35,6 +35,7 @@ impl Throttle {
             period.end = now.saturating_add(PERIOD);
             period.admitted.clear();
         }
+
         let is_new = match period.admitted.get(client) {
             Some(subjects) => subjects.len() < SUBJECTS_MAX && !subjects.contains(subject),
             None => period.admitted.len() < CLIENTS_MAX,
@@ -43,6 +44,7 @@ impl Throttle {
             period.left_out = period.left_out.saturating_add(1);
             return None;
         }
+
         period.admitted.entry(client.clone()).or_default().insert(subject.to_owned());
         Some(std::mem::take(&mut period.left_out))
     }
@@ -54,7 +56,8 @@ mod tests {
 
     #[test]
     fn a_noisy_client_neither_floods_the_log_nor_hides_another_one() {
-        let (throttle, at) = (Throttle::default(), Duration::from_secs);
+        let throttle = Throttle::default();
+        let at = Duration::from_secs;
         let [eve, bob] = ["eve", "bob"].map(|name| Some(Principal::User(name.to_owned())));
         assert_eq!(throttle.admit(at(1), &eve, "orders"), Some(0));
         assert_eq!(throttle.admit(at(2), &eve, "orders"), None);

@@ -145,7 +145,8 @@ impl Budget {
         amount: u64,
         space: u64,
     ) -> Result<Share, InUse> {
-        let (mut share, missing) = (self.share(Some(owner)), self.total.saturating_sub(space));
+        let mut share = self.share(Some(owner));
+        let missing = self.total.saturating_sub(space);
         share
             .resize_beside(amount, Stored { own: 0, all: missing })
             .inspect_err(|_| self.note_full(amount, space))?;
@@ -187,7 +188,8 @@ impl Budget {
         owner: impl Into<Option<&'a Principal>>,
         amount: u64,
     ) -> Share {
-        let (owner, mut state) = (owner.into().cloned(), self.state.lock());
+        let owner = owner.into().cloned();
+        let mut state = self.state.lock();
         state.used += amount;
         *state.used_by.entry(owner.clone()).or_default() += amount;
         Share { budget: Arc::clone(self), owner, amount }
@@ -200,7 +202,8 @@ impl Budget {
 
     /// Counting takes long, and a client may repeat a refused request at once.
     fn check_recent_count(&self, owner: &Option<Principal>, amount: u64) -> Result<(), InUse> {
-        let (now, state) = (self.clock.now(), self.state.lock());
+        let now = self.clock.now();
+        let state = self.state.lock();
         let Some(last) = state.refused.get(owner).filter(|last| now.saturating_sub(last.time) < COUNTED)
         else {
             return Ok(());
@@ -212,7 +215,8 @@ impl Budget {
 
     /// The largest share that was too small recently.
     pub(crate) fn recently_refused(&self) -> Option<InUse> {
-        let (now, state) = (self.clock.now(), self.state.lock());
+        let now = self.clock.now();
+        let state = self.state.lock();
         state
             .refused
             .values()
@@ -224,8 +228,10 @@ impl Budget {
 
     /// `need` gives the need if it begins with this refusal.
     fn note(&self, in_use: &InUse, asked: u64, need: fn(Duration) -> Need) {
-        let (time, mut state) = (self.clock.now(), self.state.lock());
+        let time = self.clock.now();
+        let mut state = self.state.lock();
         state.refused.retain(|_, refusal| time.saturating_sub(refusal.time) < REPORTED);
+
         let held = state.used_by.get(&in_use.owner).copied().unwrap_or(0);
         let last = state.refused.get(&in_use.owner).map(|last| {
             (last.need, time.saturating_sub(last.time) <= PEAK_PAUSE_MAX || last.is_reported(time))
@@ -239,6 +245,7 @@ impl Budget {
             }
             (new, _) => new,
         };
+
         if in_use.owner.is_some() {
             let refusal =
                 Refusal { time, unstored: held.saturating_add(asked), in_use: in_use.clone(), need };
@@ -302,21 +309,24 @@ impl Share {
         if amount == self.amount {
             return Ok(());
         }
+
         let mut state = self.budget.state.lock();
         let own = state.used_by.get(&self.owner).copied().unwrap_or(0);
         let others = (state.used - own).saturating_add(stored.all.saturating_sub(stored.own));
-        let (own, left) =
-            ((own - self.amount).saturating_add(amount), self.budget.total.saturating_sub(others));
+        let own = (own - self.amount).saturating_add(amount);
+        let left = self.budget.total.saturating_sub(others);
         let max = most_of(self.owner.as_ref(), left);
         let used = own.saturating_add(stored.own);
         if amount > self.amount && used > max {
             return Err(InUse { owner: self.owner.clone(), used, max });
         }
+
         state.used = state.used - std::mem::replace(&mut self.amount, amount) + amount;
         let is_over = |last: &Refusal| matches!(last.need, Need::Held(_)) && own <= last.in_use.max / 2;
         if state.refused.get(&self.owner).is_some_and(is_over) {
             state.refused.remove(&self.owner);
         }
+
         match own {
             0 => state.used_by.remove(&self.owner),
             own => state.used_by.insert(self.owner.clone(), own),

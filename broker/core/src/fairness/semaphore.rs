@@ -72,11 +72,14 @@ mod tests {
     #[tokio::test]
     async fn a_principal_waits_for_one_turn_of_another_one_however_many_that_has_waiting() {
         let user = |name: &str| Principal::User(name.to_owned());
-        let (turns, eve, bob) = (FairSemaphore::new(1), Some(user("eve")), Some(user("bob")));
+        let turns = FairSemaphore::new(1);
+        let eve = Some(user("eve"));
+        let bob = Some(user("bob"));
         let running = turns.take(&eve).await;
         let mut waiting: Vec<_> =
             [&eve, &eve, &bob].into_iter().map(|client| Box::pin(turns.take(client))).collect();
         assert!(waiting.iter_mut().all(|turn| turn.now_or_never().is_none()));
+
         drop(running);
         let got: Vec<_> = waiting.iter_mut().map(|turn| turn.now_or_never().flatten()).collect();
         assert_eq!(got.iter().map(Option::is_some).collect::<Vec<_>>(), [false, false, true]);

@@ -33,6 +33,7 @@ impl ConsumerGroups<'_> {
                 found.insert(name.to_owned(), (listed, group.members()));
             }
         })?;
+
         // A raft group that was lost for a while may have groups that have moved since.
         let catalogue = coordinator.node.catalogue();
         found.retain(|name, _| {
@@ -128,7 +129,8 @@ impl ConsumerGroups<'_> {
         let located = self.locate(Operation::Delete, &request.group_id, Missing::Leave).await?;
         self.admit_change().await?;
         let located = located.with_current_topics().await?;
-        let (is_stored, catalogue) = (located.read(|stored| stored.is_some()).await?, located.catalogue());
+        let is_stored = located.read(|stored| stored.is_some()).await?;
+        let catalogue = located.catalogue();
         let read = located.check(|group, _| match group.members() {
             0 if !is_stored => Err(ErrorCode::GROUP_ID_NOT_FOUND),
             _ => subscribed(group),
@@ -152,6 +154,7 @@ impl ConsumerGroups<'_> {
             });
             OffsetDeleteResponseTopic { partitions: partitions.collect(), name: topic.name }
         });
+
         let topics = topics.collect();
         let name = quoted(located.name);
         let of = catalogue.affected(logs.iter().copied());
@@ -174,14 +177,16 @@ async fn delete_standing_for(
     catalogue: &Catalogue,
     logs: &BTreeSet<LogId>,
 ) -> Result<bool, ErrorCode> {
-    let (mut is_done, mut has_deleted) = (false, false);
+    let mut is_done = false;
+    let mut has_deleted = false;
     while !is_done {
         let command = |stored: Option<&ConsumerGroup>, _, claim| {
             let remove = stored.map(|stored| positions::standing_for(catalogue, stored, logs));
             let remove = remove.unwrap_or_default();
             is_done = remove.len() < LOGS_PER_ENTRY_MAX;
             has_deleted |= !remove.is_empty();
-            let (name, set) = (located.name.to_owned(), Vec::new());
+            let name = located.name.to_owned();
+            let set = Vec::new();
             (!remove.is_empty()).then_some(ConsumerCommand::Commit { name, claim, set, remove })
         };
         located.commit(|_, _| Ok(()), command).await?;
@@ -266,6 +271,7 @@ fn subscribed(group: &Group) -> Result<BTreeSet<String>, ErrorCode> {
         Group::Consumer(group) => return Ok(group.subscribed()),
         Group::Classic(group) => group,
     };
+
     let mut topics = BTreeSet::new();
     for (_, subscription) in group.members.values().flat_map(|member| &member.protocols) {
         let named = subscriptions::topics(subscription).filter(|_| group.protocol_type == CONSUMER);

@@ -94,9 +94,11 @@ impl ClassicGroup {
             members: read_members(&stored.members, |from| Member::decode(now, from))?,
             ..Self::new(limits, stored.epoch)
         };
+
         if (group.state == GroupState::Empty) != group.members.is_empty() {
             return Err(MalformedField { field: "state", problem: "does not fit the number of members" });
         }
+
         for member in group.members.values_mut().filter(|_| group.state != GroupState::Stable) {
             member.assignment = Bytes::new();
             member.owes_sync = group.state == GroupState::CompletingRebalance;
@@ -119,6 +121,7 @@ impl ClassicGroup {
         if identity.is_ok() {
             self.protocol_type.clone_from(&join.protocol_type);
         }
+
         match identity {
             Ok(Identity::New(id)) => {
                 self.members.insert(id.clone(), Member::new(now, join));
@@ -131,6 +134,7 @@ impl ClassicGroup {
                 if let Some(member) = member {
                     member.update(now, join);
                 }
+
                 let has_joined = match self.state {
                     GroupState::Empty | GroupState::PreparingRebalance => false,
                     // The answer to the first join was lost.
@@ -138,6 +142,7 @@ impl ClassicGroup {
                     // The leader joins again when it wants a new assignment.
                     GroupState::Stable => is_same && !is_leader,
                 };
+
                 if has_joined {
                     self.answer_join(now, ticket, &id, out);
                 } else {
@@ -158,6 +163,7 @@ impl ClassicGroup {
         if !sessions.contains(&join.session_timeout) {
             return Err(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
+
         let sender = &join.sender;
         let is_itself = |id: &String, member: &Member| {
             *id == sender.member_id
@@ -168,6 +174,7 @@ impl ClassicGroup {
         let others: Vec<&Member> = others.map(|(_, member)| member).collect();
         let is_common = |name: &str| others.iter().all(|member| member.supports(name));
         let has_common = join.protocols.iter().any(|(name, _)| is_common(name));
+
         if join.protocol_type.is_empty() || !same_type || !has_common {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
@@ -190,6 +197,7 @@ impl ClassicGroup {
                 Err(ErrorCode::FENCED_INSTANCE_ID)
             };
         }
+
         if self.members.contains_key(member_id) {
             return Ok(Identity::Known(member_id.clone()));
         }
@@ -202,6 +210,7 @@ impl ClassicGroup {
             self.promised.remove(member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             return Ok(Identity::New(member_id.clone()));
         }
+
         if join.id_required && instance_id.is_none() {
             self.promised.insert(join.new_id.clone(), now.saturating_add(join.session_timeout));
             return Err(ErrorCode::MEMBER_ID_REQUIRED);
@@ -230,6 +239,7 @@ impl ClassicGroup {
             (None, _) | (_, None) => false,
         };
         let may_skip = join.may_skip;
+
         member.update(now, join);
         self.members.insert(new.to_owned(), member);
         let was_leader = self.leader == old;
@@ -242,6 +252,7 @@ impl ClassicGroup {
         if self.state != GroupState::Stable || !is_same || self.choose_protocol() != self.protocol {
             return self.wait_for_join(now, ticket, new, out);
         }
+
         self.answer_join(now, ticket, new, out);
         if let Some((_, Reply::Joined(joined))) = out.last_mut().filter(|_| was_leader) {
             joined.skip_assignment = may_skip;
@@ -273,6 +284,7 @@ impl ClassicGroup {
         if self.state == GroupState::PreparingRebalance {
             return;
         }
+
         for member in self.members.values_mut() {
             member.owes_sync = false;
             self.ended_bytes += std::mem::take(&mut member.assignment).len();
@@ -281,8 +293,10 @@ impl ClassicGroup {
                 out.push((ticket, Reply::Synced(not_synced(ErrorCode::REBALANCE_IN_PROGRESS))));
             }
         }
+
         self.enter(GroupEvent::Rebalance);
-        (self.phase_begins, self.phase_ends) = (now, now.saturating_add(self.rebalance_timeout()));
+        self.phase_begins = now;
+        self.phase_ends = now.saturating_add(self.rebalance_timeout());
     }
 
     fn rebalance_timeout(&self) -> Duration {
@@ -308,11 +322,13 @@ impl ClassicGroup {
         if self.state != GroupState::PreparingRebalance || !is_complete && now < self.phase_ends {
             return;
         }
+
         // A static member stays until its session ends, so that a restart costs no rebalance.
         self.members.retain(|_, member| member.joining.is_some() || member.instance_id.is_some());
         if self.members.is_empty() {
             return self.enter(GroupEvent::Emptied);
         }
+
         let first = self.members.iter().find(|(_, member)| member.joining.is_some());
         let Some(first) = first.map(|(id, _)| id.clone()) else {
             self.phase_ends = now.saturating_add(self.rebalance_timeout());
@@ -321,15 +337,18 @@ impl ClassicGroup {
         if self.members.get(&self.leader).is_none_or(|leader| leader.joining.is_none()) {
             self.leader = first;
         }
+
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
         self.protocol = self.choose_protocol();
         self.enter(GroupEvent::Joined);
         self.phase_ends = now.saturating_add(self.rebalance_timeout());
+
         let joined: Vec<(String, Ticket)> = self
             .members
             .iter_mut()
             .filter_map(|(id, member)| Some((id.clone(), member.joining.take()?)))
             .collect();
+
         for (id, ticket) in joined {
             if let Some(member) = self.members.get_mut(&id) {
                 member.owes_sync = true;
@@ -351,6 +370,7 @@ impl ClassicGroup {
                 *count = count.saturating_add(1);
             }
         }
+
         votes
             .into_iter()
             .max_by_key(|(_, count)| *count)
@@ -361,16 +381,19 @@ impl ClassicGroup {
         if let Some(member) = self.members.get_mut(id) {
             member.hear(now);
         }
+
         let member = |(id, member): (&String, &Member)| JoinGroupResponseMember {
             member_id: id.clone(),
             group_instance_id: member.instance_id.clone(),
             metadata: member.subscription(&self.protocol).cloned().unwrap_or_default(),
         };
         let is_leader = self.leader == id;
+
         // Static members come first: kafka-python 3.0 gives no partition to a static member that
         // stands before a dynamic one and another static one.
         let mut members: Vec<_> = self.members.iter().filter(|_| is_leader).map(member).collect();
         members.sort_by_key(|member| member.group_instance_id.is_none());
+
         let joined = JoinGroupResponse {
             member_id: id.to_owned(),
             generation_id: self.epoch,
@@ -388,6 +411,7 @@ impl ClassicGroup {
         if let Err(error) = self.check_sync(now, &sync) {
             return out.push((ticket, Reply::Synced(not_synced(error))));
         }
+
         let id = &sync.sender.member_id;
         if let Some(member) = self.members.get_mut(id) {
             member.owes_sync = false;
@@ -404,6 +428,7 @@ impl ClassicGroup {
             self.ended_bytes = 0;
             self.enter(GroupEvent::Assigned);
         }
+
         if self.state == GroupState::Stable {
             for member in self.members.values_mut() {
                 let Some(ticket) = member.syncing.take() else { continue };
@@ -437,6 +462,7 @@ impl ClassicGroup {
                 return Err(ErrorCode::FENCED_INSTANCE_ID);
             }
         }
+
         let member = self.members.get_mut(&sender.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         if epoch != self.epoch {
             return Err(ErrorCode::ILLEGAL_GENERATION);
@@ -500,6 +526,7 @@ impl ClassicGroup {
             }
             id = owner;
         }
+
         if self.promised.remove(&id).is_some() {
             return Ok(());
         }

@@ -126,16 +126,20 @@ impl ConsumerProtocolGroup {
         if beat.is_leaving() {
             return self.leave(now, &beat);
         }
+
         let wants_assignment = beat.is_joining() || beat.has_all_fields();
         self.admit(&beat)?;
-        let (id, owned) = (beat.sender.member_id.clone(), beat.owned.take());
+        let id = beat.sender.member_id.clone();
+        let owned = beat.owned.take();
         self.update(now, beat);
+
         if self.unmatched().next().is_none() {
             self.check_topics(now, find);
             if self.targets == Targets::Outdated && now >= self.next_assignment {
                 self.assign(now, find);
             }
         }
+
         let epoch = self.epoch;
         let member = self.members.get_mut(&id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let progress = |member: &ConsumerMember| (member.epoch, member.releasing.len());
@@ -144,6 +148,7 @@ impl ConsumerProtocolGroup {
         if has_changed || progress(member) != before {
             self.unsaved.note(&id);
         }
+
         let waits = self.targets == Targets::Outdated || member.waits();
         Ok(Heard {
             epoch: member.epoch,
@@ -172,6 +177,7 @@ impl ConsumerProtocolGroup {
         if now < self.next_check {
             return;
         }
+
         self.next_check = now.saturating_add(CHECK_INTERVAL);
         if self.topics.iter().any(|(name, known)| find(name) != *known) {
             self.targets = Targets::Outdated;
@@ -187,6 +193,7 @@ impl ConsumerProtocolGroup {
         let names: BTreeSet<&String> =
             names.chain(self.matching.values().flat_map(|names| &**names)).collect();
         self.topics = names.into_iter().map(|name| (name.clone(), find(name))).collect();
+
         let names = self.topics.keys().chain(self.matching.values().flat_map(|names| &**names));
         let bytes = names.map(|name| name.len().saturating_add(size_of::<(String, Topic)>()));
         self.topics_bytes = bytes.fold(0, usize::saturating_add);
@@ -208,6 +215,7 @@ impl ConsumerProtocolGroup {
                 member.release_all_but_target(&mut self.held);
             }
         }
+
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
         self.unsaved.note_state();
         self.next_assignment = now.saturating_add(ASSIGN_EVERY);
@@ -228,6 +236,7 @@ impl ConsumerProtocolGroup {
         let mut topics: Vec<(Topic, &str)> =
             self.topics.iter().filter_map(|(name, topic)| Some(((*topic)?, name.as_str()))).collect();
         topics.sort_unstable_by_key(|(topic, _)| topic.generation);
+
         let places: BTreeMap<&str, usize> =
             topics.iter().enumerate().map(|(place, (_, name))| (*name, place)).collect();
         let mark = |wanted: &mut Vec<bool>, names: &BTreeSet<String>| {
@@ -237,6 +246,7 @@ impl ConsumerProtocolGroup {
                 }
             }
         };
+
         let nothing = vec![false; topics.len()];
         let of_pattern = self.matching.iter().map(|(pattern, names)| {
             let mut wanted = nothing.clone();
@@ -244,7 +254,8 @@ impl ConsumerProtocolGroup {
             (pattern, wanted)
         });
         let of_pattern: BTreeMap<&Pattern, Vec<bool>> = of_pattern.collect();
-        let (mut known, mut subscriptions) = (BTreeMap::new(), Vec::new());
+        let mut known = BTreeMap::new();
+        let mut subscriptions = Vec::new();
         let members = self.members.values().map(|member| {
             let subscription = *known.entry((&member.names, &member.pattern)).or_insert_with(|| {
                 let mut wanted = of_pattern.get(&member.pattern).unwrap_or(&nothing).clone();
@@ -295,9 +306,11 @@ impl ConsumerProtocolGroup {
             }
             return if self.members.contains_key(id) { Ok(()) } else { self.add(beat) };
         }
+
         if same_instance.is_some_and(|owner| owner != *id) {
             return Err(ErrorCode::FENCED_INSTANCE_ID);
         }
+
         let member = self.members.get(id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let is_repeated = beat.epoch == member.epoch_before
             && beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
@@ -320,6 +333,7 @@ impl ConsumerProtocolGroup {
         if self.members.get(old).is_some_and(|member| !member.is_away()) {
             return Err(ErrorCode::UNRELEASED_INSTANCE_ID);
         }
+
         let member = self.members.remove(old).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         self.members.insert(new.to_owned(), member);
         self.unsaved.note(old);
@@ -331,6 +345,7 @@ impl ConsumerProtocolGroup {
         if self.members.len() >= self.limits.members_max {
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
+
         let Sender { member_id, instance_id } = &beat.sender;
         self.members.insert(member_id.clone(), ConsumerMember::new(instance_id.clone()));
         self.unsaved.note(member_id);
@@ -346,6 +361,7 @@ impl ConsumerProtocolGroup {
         if member.describe(&mut beat) || is_outdated {
             self.unsaved.note(&beat.sender.member_id);
         }
+
         for (pattern, topics) in beat.matching {
             let before = self.matching.insert(pattern, Arc::clone(&topics));
             is_outdated |= before.is_some_and(|before| before != topics);
@@ -367,6 +383,7 @@ impl ConsumerProtocolGroup {
             }
             None => self.remove(&beat.sender)?,
         }
+
         let member_id = beat.sender.member_id.clone();
         Ok(Heard { member_id, epoch: beat.epoch, next_after: Duration::ZERO, assignment: None })
     }
@@ -380,6 +397,7 @@ impl ConsumerProtocolGroup {
             }
             id = owner;
         }
+
         let member = self.members.remove(&id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         self.held.retain(|log| !member.assigned.contains(log) && !member.releasing.contains(log));
         self.unsaved.note(&id);

@@ -97,10 +97,13 @@ impl Coordinator {
         timeout: Duration,
         stopping: watch::Receiver<bool>,
     ) -> Arc<Self> {
-        let (patterns, led, sooner) = (Patterns::new(effects.clone()), Mutex::default(), Arc::default());
+        let patterns = Patterns::new(effects.clone());
+        let led = Mutex::default();
+        let sooner = Arc::default();
         let coordinator =
             Arc::new(Self { node, patterns, effects, settings, timeout, led, sooner, stopping });
-        let (watchdog, timers) = (coordinator.node.watchdog(), run(Arc::downgrade(&coordinator)));
+        let watchdog = coordinator.node.watchdog();
+        let timers = run(Arc::downgrade(&coordinator));
         coordinator.effects.executor.spawn(watchdog.watch("group timers", Pace::Regular, timers));
         coordinator
     }
@@ -124,6 +127,7 @@ impl Coordinator {
         if !self.node.confirm_catalogue(CATALOGUE_MAX).await {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
+
         match self.find(name)? {
             (_, false) if missing == Missing::Create => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
             (group, _) => Ok(Located { coordinator: self, group, name, client }),
@@ -189,16 +193,19 @@ impl Coordinator {
         change: impl FnOnce(&mut Led, Duration, &mut Output) -> Result<T, ErrorCode>,
     ) -> Result<T, ErrorCode> {
         let mut all = self.led.lock();
-        let (term, mut out) = (self.term(group)?, Output::default());
+        let term = self.term(group)?;
+        let mut out = Output::default();
         if all.get(&group).is_none_or(|led| led.term != term) {
             let shard = self.read_applied(group, |state| {
                 let stored = state.groups().map(|(name, stored)| (name, &stored.membership));
                 let stored = stored.filter(|_| !seeded!(ForgetMembers));
                 Shard::load(self.settings, self.effects.now(), stored, &mut out)
             })?;
-            let (claims_due, waiting) = (Duration::ZERO, BTreeMap::new());
+            let claims_due = Duration::ZERO;
+            let waiting = BTreeMap::new();
             all.insert(group, Led { term, shard, is_caught_up: false, claims_due, last_ticket: 0, waiting });
         }
+
         let led = all.get_mut(&group).ok_or(ErrorCode::NOT_COORDINATOR)?;
         self.carry_out(group, led, out, change)
     }
@@ -223,7 +230,8 @@ impl Coordinator {
         mut out: Output,
         change: impl FnOnce(&mut Led, Duration, &mut Output) -> T,
     ) -> T {
-        let (term, before) = (led.term, led.shard.deadline());
+        let term = led.term;
+        let before = led.shard.deadline();
         let result = change(led, self.effects.now(), &mut out);
         for (ticket, reply) in out.answers {
             if let Some(waiting) = led.waiting.remove(&ticket) {
@@ -231,6 +239,7 @@ impl Coordinator {
                 drop(waiting.send(reply));
             }
         }
+
         for (name, change) in out.writes {
             self.save(group, term, name, change);
         }
@@ -282,6 +291,7 @@ impl Coordinator {
             self.node.status(group).is_some_and(|status| status.role == Role::Leader && status.term == term)
         };
         self.led.lock().retain(|group, led| is_current(*group, led.term));
+
         let deadlines = self.led_groups().into_iter().filter_map(|group| {
             let advanced = self.change(group, |led, now, out| {
                 led.shard.advance(now, out);
@@ -313,11 +323,13 @@ impl Coordinator {
         if is_empty && claims_expired.is_none() || self.node.confirmation() == Confirmation::Missing {
             return Ok(());
         }
+
         let catalogue = self.node.catalogue();
         self.read_applied(group, |state| {
             let copied = state.groups().filter(|(_, stored)| super::copies::is_mirrored(&catalogue, stored));
             repeated.extend(copied.map(|(name, _)| name.to_owned()));
         })?;
+
         // One more hour, because a group may have been active at any time of its last one.
         let hours = self.settings.offsets_kept.as_secs().div_ceil(HOUR.as_secs()).saturating_add(1);
         let command = ConsumerCommand::Age {
@@ -326,6 +338,7 @@ impl Coordinator {
             active: repeated.into_iter().take(LOGS_PER_ENTRY_MAX).collect(),
             claims_expired: claims_expired.unwrap_or(0),
         };
+
         let counted = self.propose(group, term, command);
         self.effects.executor.spawn(Box::pin(async move {
             if let Err(error) = counted.await {
@@ -348,10 +361,12 @@ impl Coordinator {
             let unclaimed = state.groups().filter(|(name, _)| catalogue.claim(name).is_none());
             (gone.collect::<Vec<_>>(), unclaimed.map(|(name, _)| name.to_owned()).collect::<Vec<_>>())
         });
+
         let (gone, unclaimed) = found.unwrap_or_default();
         if !unclaimed.is_empty() && self.claim(group, unclaimed).await.is_err() {
             return;
         }
+
         for claims in gone.chunks(LOGS_PER_ENTRY_MAX) {
             let command = MetaCommand::ForgetConsumerGroups { claims: claims.to_vec() };
             if self.node.change_catalogue(command, CATALOGUE_MAX).await.is_err() {
@@ -387,6 +402,7 @@ impl Located<'_> {
         if is_caught_up {
             return Ok(());
         }
+
         let is_confirmed = coordinator.node.confirm_catalogue(CATALOGUE_MAX).await;
         coordinator.change(group, |led, _, _| {
             led.is_caught_up |= is_confirmed && led.term == term;
@@ -417,7 +433,8 @@ impl Located<'_> {
 
     /// Completes once a quorum has confirmed that this node still leads, and all earlier entries are applied.
     async fn confirm(self) -> Result<Term, ErrorCode> {
-        let (Coordinator { node, timeout, .. }, group) = (&**self.coordinator, self.group);
+        let Coordinator { node, timeout, .. } = &**self.coordinator;
+        let group = self.group;
         let index = node.read_index(group, *timeout).await.map_err(of_proposal)?;
         node.wait_applied(group, index, *timeout).await.map_err(of_proposal)?;
         self.coordinator.term(group)
@@ -453,6 +470,7 @@ impl Located<'_> {
             if bytes > 0 && !has_space {
                 return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
             }
+
             let of_group =
                 coordinator.read_applied(group, |state| client.admit_group(state, &led.shard, name))??;
             let _shares = [share, of_group, client.admit_members(&led.shard, bytes)?];
@@ -461,6 +479,7 @@ impl Located<'_> {
                 None if state.takes_another_group() => Ok(0),
                 None => Err(ErrorCode::GROUP_MAX_SIZE_REACHED),
             })??;
+
             led.last_ticket += 1;
             let ticket = led.last_ticket;
             led.shard.change(now, name, epoch, out, |group, out| request(group, now, ticket, out))?;
@@ -468,6 +487,7 @@ impl Located<'_> {
             led.waiting.insert(ticket, sender);
             Ok(receiver)
         })?;
+
         tokio::select! {
             biased;
             reply = answer => reply.unwrap_or(Err(ErrorCode::NOT_COORDINATOR)),
@@ -489,7 +509,9 @@ impl Located<'_> {
             if shard.is_emptying(name) {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
-            let (is_settled, claim) = (shard.is_settled(name), claim_of(&self.catalogue(), group, name));
+
+            let is_settled = shard.is_settled(name);
+            let claim = claim_of(&self.catalogue(), group, name);
             let (is_stored, command, shares) = coordinator.read_applied(group, |state| {
                 let command = command(state.group(name), is_settled, claim);
                 let shares = command.as_ref().map(|command| client.admit_offsets(state, shard, command));
@@ -498,9 +520,11 @@ impl Located<'_> {
             if command.is_none() && is_stored {
                 shard.note_repeated(name);
             }
+
             let propose = |command| (shard.begin_commit(name), coordinator.propose(group, *term, command));
             Ok((*term, command.map(propose), shares))
         })?;
+
         let Some((number, proposed)) = proposed else {
             // A deposed leader may have offsets that the new one has changed.
             return if self.confirm().await? == term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) };
@@ -509,6 +533,7 @@ impl Located<'_> {
         if seeded!(AckCommitEarly) {
             return Ok(());
         }
+
         let result = proposed.await;
         settle.is_decided = !matches!(result, Err(ProposeError::MayHaveCommitted { .. }));
         code_of(&result, ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
@@ -533,7 +558,8 @@ impl Drop for Settle<'_> {
 async fn run(coordinator: Weak<Coordinator>) {
     while let Some(current) = coordinator.upgrade().filter(|current| !*current.stopping.borrow()) {
         let next = current.advance();
-        let (effects, sooner) = (current.effects.clone(), Arc::clone(&current.sooner));
+        let effects = current.effects.clone();
+        let sooner = Arc::clone(&current.sooner);
         // The coordinator ends when its last user is gone.
         drop(current);
         effects.timeout_at(next, sooner.notified()).await.unwrap_or_default();

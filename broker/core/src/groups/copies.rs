@@ -33,10 +33,12 @@ impl ConsumerGroups<'_> {
                 catalogue.takes_copied_offsets(log) && stored.filter(|_| is_settled).is_none_or(differs)
             };
             let set = commits.into_iter().map(|Commit { log, offset, metadata }| {
-                let (offset, leader_epoch) = (CommittedOffset(offset), ConsumerOffset::COPIED);
+                let offset = CommittedOffset(offset);
+                let leader_epoch = ConsumerOffset::COPIED;
                 (log, ConsumerOffset { offset, leader_epoch, metadata })
             });
             let set: Vec<_> = set.filter(|(log, new)| changes(*log, Some(new))).collect();
+
             remove.retain(|log| changes(*log, None));
             if set.is_empty() && remove.is_empty() {
                 return None;
@@ -51,7 +53,8 @@ impl ConsumerGroups<'_> {
 
     /// Marks the offsets in `logs` as copied. They keep their values.
     pub(super) async fn yield_commits(self, name: &str, logs: Vec<LogId>) -> Result<(), ErrorCode> {
-        let (located, mut is_done) = (self.locate(Operation::Read, name, Missing::Leave).await?, false);
+        let located = self.locate(Operation::Read, name, Missing::Leave).await?;
+        let mut is_done = false;
         let command = |stored: Option<&ConsumerGroup>, is_settled: bool, claim| {
             // A commit that is under way would be undone.
             is_done = is_settled;

@@ -54,13 +54,17 @@ impl ConsumerGroups<'_> {
         let mut topics = request.subscribed_topic_names.iter().flatten();
         topics.try_for_each(|topic| self.check_topic(Operation::Describe, topic))?;
         located.catch_up().await?;
+
         // Clients choose their ids. Those of the first version do not.
         if request.member_id.is_empty() && request.member_epoch == 0 {
             request.member_id = self.new_id(client.id)?;
         }
+
         let mut heartbeat = heartbeat(&located.catalogue(), request)?;
         self.name_reader(located, &mut heartbeat)?;
-        (heartbeat.client_id, heartbeat.client_host) = (client.id.to_owned(), client.host.to_owned());
+        heartbeat.client_id = client.id.to_owned();
+        heartbeat.client_host = client.host.to_owned();
+
         let mut bytes = heartbeat.names.as_ref().map_or(0, names_bytes);
         if bytes > 0 {
             bytes = bytes.saturating_sub(located.held(|group| match group {
@@ -76,6 +80,7 @@ impl ConsumerGroups<'_> {
                 [member_id, &heartbeat.client_id, &heartbeat.client_host].into_iter().chain(instance_id);
             bytes += MEMBER_BYTES + texts.map(String::len).sum::<usize>();
         }
+
         for pattern in patterns_for(located, &heartbeat)? {
             let names = located.coordinator.patterns.matching(&pattern, &located.catalogue()).await?;
             if heartbeat.pattern.as_ref() == Some(&pattern) {
@@ -84,6 +89,7 @@ impl ConsumerGroups<'_> {
             }
             heartbeat.matching.push((pattern, names));
         }
+
         // Topics may have changed during the search.
         let catalogue = located.catalogue();
         let asked = located.ask(bytes, |group, now, ticket, out| {
@@ -96,6 +102,7 @@ impl ConsumerGroups<'_> {
             });
             out.push((ticket, Reply::Heard(heard)));
         });
+
         let log = |code: &ErrorCode| self.log_group_limit("heartbeat", name, *code);
         let Reply::Heard(heard) = asked.await.inspect_err(log)? else {
             return Err(ErrorCode::NOT_COORDINATOR);
@@ -150,6 +157,7 @@ fn heartbeat(catalogue: &Catalogue, request: ConsumerGroupHeartbeatRequest) -> R
     if u32::try_from(count).unwrap_or(u32::MAX) > CHANNELS_MAX {
         return Err(ErrorCode::INVALID_REQUEST);
     }
+
     let assignor = request.server_assignor.filter(|name| !name.is_empty());
     let assignor = assignor.map(|name| Assignor::named(&name).ok_or(ErrorCode::UNSUPPORTED_ASSIGNOR));
     let owned = request.topic_partitions.map(|topics| {
@@ -165,10 +173,12 @@ fn heartbeat(catalogue: &Catalogue, request: ConsumerGroupHeartbeatRequest) -> R
             numbers.into_iter().filter_map(move |number| log(topic, number))
         })
     });
+
     let member_id = request.member_id;
     if !(1..=TEXT_BYTES_MAX).contains(&member_id.len()) {
         return Err(ErrorCode::INVALID_REQUEST);
     }
+
     Ok(Heartbeat {
         sender: Sender { member_id, instance_id: request.instance_id },
         epoch: request.member_epoch,

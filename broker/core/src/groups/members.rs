@@ -46,6 +46,7 @@ impl ConsumerGroups<'_> {
             if request.protocols.len() > PROTOCOLS_MAX {
                 return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
+
             let join = Join {
                 sender: Sender { member_id: request.member_id, instance_id: request.group_instance_id },
                 client_id: client.id.to_owned(),
@@ -63,6 +64,7 @@ impl ConsumerGroups<'_> {
                 id_required: options.id_required,
                 may_skip: options.may_skip,
             };
+
             let of_member = located.held(|group| match group {
                 Group::Classic(group) => group.growth(&join),
                 Group::Consumer(_) => None,
@@ -76,6 +78,7 @@ impl ConsumerGroups<'_> {
                     Reply::Joined(not_joined(ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.sender.member_id)),
                 )),
             });
+
             let log = |code: &ErrorCode| self.log_group_limit("join", located.name, *code);
             let Reply::Joined(response) = asked.await.inspect_err(log)? else {
                 return Err(ErrorCode::NOT_COORDINATOR);
@@ -98,6 +101,7 @@ impl ConsumerGroups<'_> {
                 protocol: request.protocol_name,
                 assignments: assignments.map(|each| (each.member_id, copy(&each.assignment))).collect(),
             };
+
             let bytes: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
             let replaced = located.held(|group| match group {
                 Group::Classic(group) => group
@@ -106,6 +110,7 @@ impl ConsumerGroups<'_> {
                     .fold(group.ended_bytes, |sum, member| sum + member.assignment.len()),
                 Group::Consumer(_) => 0,
             });
+
             let more = bytes.saturating_sub(replaced);
             let asked = located.ask(more, |group, now, ticket, out| match group.classic() {
                 Some(group) => group.sync(now, ticket, sync, out),

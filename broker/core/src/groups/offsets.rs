@@ -55,6 +55,7 @@ impl ConsumerGroups<'_> {
         let located = self.locate(Operation::Read, &request.group_id, missing);
         let located = async { located.await?.with_current_topics().await }.await;
         let (set, mut topics) = self.check_offsets(located, request.topics);
+
         if !set.is_empty()
             && let Ok(located) = located
             && let Err(error_code) = self.commit(located, &sender, epoch, set).await
@@ -117,6 +118,7 @@ impl ConsumerGroups<'_> {
                 return OffsetFetchResponseGroup { group_id, topics, error_code };
             }
         };
+
         let may_see = |topic: &String| self.check_topic(Operation::Describe, topic);
         let all = || {
             let mut all = Partitions::new();
@@ -127,8 +129,10 @@ impl ConsumerGroups<'_> {
             }
             all
         };
+
         let found = |(topic, partitions): (String, BTreeSet<i32>)| {
-            let (offsets, staged) = (may_see(&topic).map(|()| committed.get(&topic)), staged.get(&topic));
+            let offsets = may_see(&topic).map(|()| committed.get(&topic));
+            let staged = staged.get(&topic);
             answer(topic, partitions, |partition| {
                 let offsets = offsets?;
                 // librdkafka would use an offset beside this code, and stops after an error of the whole request.
@@ -151,8 +155,8 @@ impl ConsumerGroups<'_> {
         asked: Option<&Partitions>,
         stable_by: Option<Deadline>,
     ) -> Result<Stored, ErrorCode> {
-        let (located, effects) =
-            (self.locate(Operation::Describe, name, Missing::Leave).await?, self.context.effects());
+        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        let effects = self.context.effects();
         loop {
             if let Some((sender, epoch)) = member.as_ref().filter(|(_, epoch)| *epoch >= 0) {
                 located.check(|group, _| match group {
@@ -160,12 +164,14 @@ impl ConsumerGroups<'_> {
                     Group::Consumer(group) => group.check(sender, *epoch, &BTreeSet::new()),
                 })?;
             }
+
             let stored = self.read_stored(located, stable_by.is_some()).await?;
             let Some(deadline) =
                 stable_by.filter(|by| !effects.has_passed(*by) && has_any(&stored.staged, asked))
             else {
                 return Ok(stored);
             };
+
             // These looks need no quorum, because the answer comes from the next read.
             let is_unstable = |group: &ConsumerGroup| {
                 has_any(&positions::by_topic(&located.catalogue(), &staged_of(group)), asked)
@@ -193,6 +199,7 @@ impl ConsumerGroups<'_> {
         };
         let staged = if with_staged { staged_of(&stored) } else { ConsumerGroup::default() };
         let mut catalogue = located.catalogue();
+
         // Without its topic, an offset would read as "none", and the consumer could skip records.
         if [&stored, &staged]
             .iter()
@@ -203,8 +210,9 @@ impl ConsumerGroups<'_> {
             }
             catalogue = located.catalogue();
         }
-        let (committed, staged) =
-            (positions::by_topic(&catalogue, &stored), positions::by_topic(&catalogue, &staged));
+
+        let committed = positions::by_topic(&catalogue, &stored);
+        let staged = positions::by_topic(&catalogue, &staged);
         Ok(Stored { committed, staged })
     }
 
@@ -233,11 +241,13 @@ impl ConsumerGroups<'_> {
             };
             located.commit(check, change).await?;
         }
+
         let context = self.context;
         if !rewound.is_empty()
             && self.shared.rewinds.admit(context.effects().now(), &context.principal, located.name).is_some()
         {
-            let (name, of) = (quoted(located.name), located.catalogue().affected(rewound));
+            let name = quoted(located.name);
+            let of = located.catalogue().affected(rewound);
             context.note_event(EventKind::Group, format!("moved consumer group {name} back in {of}"));
         }
         Ok(())
@@ -278,6 +288,7 @@ fn check_offset(
     if metadata.len() > METADATA_BYTES_MAX {
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
+
     let offset = CommittedOffset(partition.committed_offset);
     let leader_epoch = LeaderEpoch(partition.committed_leader_epoch.max(-1));
     Ok((log, ConsumerOffset { offset, leader_epoch, metadata }))
@@ -298,6 +309,7 @@ pub(super) fn command(
         // The same offset still replaces a staged one.
         set.retain(|(log, offset)| stored.offsets.get(log) != Some(offset) || stored.is_staged(*log));
     }
+
     let is_needed = !set.is_empty() || !remove.is_empty();
     is_needed.then(|| ConsumerCommand::Commit { name: located.name.to_owned(), claim, set, remove })
 }

@@ -81,11 +81,15 @@ impl Patterns {
         if let Some(names) = self.known.lock().find(pattern, catalogue) {
             return Ok(names);
         }
+
         let turn = Arc::clone(&self.turn).lock_owned().await;
         if let Some(names) = self.known.lock().find(pattern, catalogue) {
             return Ok(names);
         }
-        let (known, pattern, catalogue) = (Arc::clone(&self.known), pattern.clone(), Arc::clone(catalogue));
+
+        let known = Arc::clone(&self.known);
+        let pattern = pattern.clone();
+        let catalogue = Arc::clone(catalogue);
         let found = self.effects.blocking(async move {
             let names = Arc::new(search(&pattern, &catalogue)?);
             known.lock().keep(pattern, catalogue, &names);
@@ -144,6 +148,7 @@ fn search(pattern: &Pattern, catalogue: &Catalogue) -> Result<BTreeSet<String>, 
                 .all(|one| rules.allow(one, ResourceKind::Channel, Some(name)))
         })
     };
+
     let topics = catalogue.channels_of_clients().filter(|channel| channel.state == ChannelState::Active);
     let names = topics.map(|channel| &channel.name);
     Ok(names.filter(|name| regex.is_match(name) && may_read(name)).cloned().collect())
@@ -172,12 +177,14 @@ mod tests {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
         runtime.block_on(async {
-            let (patterns, topics) = (Patterns::new(Effects::system()), Arc::new(no_topics()));
+            let patterns = Patterns::new(Effects::system());
+            let topics = Arc::new(no_topics());
             // The only thread is busy, so the search cannot begin.
             let (release, released) = std::sync::mpsc::channel::<()>();
             let busy = tokio::task::spawn_blocking(move || released.recv());
             let gone = tokio::time::timeout(Duration::ZERO, patterns.matching(&pattern("a"), &topics)).await;
             assert!(gone.is_err() && patterns.turn.try_lock().is_err(), "the search has not ended");
+
             drop(release);
             assert!(busy.await.unwrap().is_err());
             drop(patterns.turn.lock().await);
@@ -188,14 +195,18 @@ mod tests {
     /// Story: each new producer changes the catalogue, and caused a new search for each member.
     #[tokio::test]
     async fn names_are_kept_until_topics_change() {
-        let (patterns, mut topics) = (Patterns::new(Effects::system()), no_topics());
+        let patterns = Patterns::new(Effects::system());
+        let mut topics = no_topics();
         let first = patterns.matching(&pattern(".*"), &Arc::new(topics.clone())).await.unwrap();
         topics.apply(MetaCommand::MintProducer);
+
         let second = patterns.matching(&pattern(".*"), &Arc::new(topics.clone())).await.unwrap();
         assert!(Arc::ptr_eq(&first, &second));
-        let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+        let name = "orders".to_owned();
+        let uuid = ChannelUuid(1);
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
         topics.apply(MetaCommand::create(vec![new]));
+
         let third = patterns.matching(&pattern(".*"), &Arc::new(topics)).await.unwrap();
         assert!(!Arc::ptr_eq(&first, &third));
     }

@@ -53,6 +53,7 @@ pub(super) fn current(catalogue: &Catalogue, group: &ConsumerGroup) -> BTreeMap<
             CommittedLog::Deleted | CommittedLog::Forgotten => {}
         }
     }
+
     // The new topic may have fewer partitions.
     current.retain(|log, _| {
         let channel = catalogue.channel_of(log.generation).filter(|channel| channel.is_live());
@@ -68,7 +69,8 @@ pub(super) fn by_topic(
 ) -> BTreeMap<String, BTreeMap<i32, ConsumerOffset>> {
     let mut topics: BTreeMap<String, BTreeMap<i32, ConsumerOffset>> = BTreeMap::new();
     for (log, offset) in current(catalogue, group) {
-        let (channel, partition) = (catalogue.channel_of(log.generation), i32::try_from(log.partition.get()));
+        let channel = catalogue.channel_of(log.generation);
+        let partition = i32::try_from(log.partition.get());
         let (Some(channel), Ok(partition)) = (channel, partition) else { continue };
         topics.entry(channel.name.clone()).or_default().insert(partition, offset);
     }
@@ -136,9 +138,11 @@ mod tests {
         let partitions = u32::try_from(DELETED_MAX).unwrap();
         let mut offsets = BTreeMap::new();
         for number in 1..=2 {
-            let (name, uuid) = (format!("run-{number}"), ChannelUuid(number.into()));
+            let name = format!("run-{number}");
+            let uuid = ChannelUuid(number.into());
             let new = NewChannel { name, uuid, partitions, replicas: None, segment_bytes: 1 << 20 };
             catalogue.apply(MetaCommand::create(vec![new]));
+
             let log = |partition| LogId { generation: Generation(number), partition: Partition(partition) };
             let offset = ConsumerOffset {
                 offset: Offset(7).into(),
@@ -147,11 +151,13 @@ mod tests {
             };
             offsets.extend((0..partitions).map(|partition| (log(partition), offset.clone())));
         }
+
         let group = ConsumerGroup { offsets, ..ConsumerGroup::default() };
         assert_eq!(outdated(&catalogue, &group, &BTreeSet::new()), []);
         delete(&mut catalogue, Generation(1));
         assert_eq!(outdated(&catalogue, &group, &BTreeSet::new()), [], "the topic may be created again");
         delete(&mut catalogue, Generation(2));
+
         let outdated = outdated(&catalogue, &group, &BTreeSet::new());
         assert_eq!(outdated.len(), DELETED_MAX);
         assert!(outdated.iter().all(|log| log.generation == Generation(1)));

@@ -32,6 +32,7 @@ impl ConsumerGroups<'_> {
                 all.groups.extend(found);
             }
         }
+
         all.groups.sort_unstable_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         all
     }
@@ -44,10 +45,12 @@ impl ConsumerGroups<'_> {
         uncommitted_left: &mut usize,
     ) -> Result<Vec<(GroupLag, Vec<ReadPosition>)>, ErrorCode> {
         let coordinator = self.coordinator()?;
-        let (catalogue, mut found) = (coordinator.node.catalogue(), Vec::new());
+        let catalogue = coordinator.node.catalogue();
+        let mut found = Vec::new();
         for (listed, count) in self.stored_by(stored_by)?.into_iter().filter(|(one, _)| wanted(&one.group_id))
         {
-            let (name, mut logs) = (listed.group_id, BTreeMap::<LogId, Option<Offset>>::new());
+            let name = listed.group_id;
+            let mut logs = BTreeMap::<LogId, Option<Offset>>::new();
             if count > 0 {
                 let members = coordinator.read_shard(stored_by, |shard| {
                     shard.group(&name).map(|group| members(&catalogue, group))
@@ -55,6 +58,7 @@ impl ConsumerGroups<'_> {
                 let read = members.iter().flatten().flat_map(|member| assigned(&catalogue, member));
                 logs.extend(read.map(|log| (log, None)));
             }
+
             let commits = coordinator.read_applied(stored_by, |state| {
                 state.group(&name).map(|stored| positions::current(&catalogue, stored))
             })?;
@@ -64,6 +68,7 @@ impl ConsumerGroups<'_> {
                 *uncommitted_left -= unread.len();
                 logs.extend(unread.into_iter().map(|log| (log, None)));
             }
+
             let lag = GroupLag {
                 name,
                 state: listed.group_state,
@@ -71,6 +76,7 @@ impl ConsumerGroups<'_> {
                 coordinator: self.context.node(),
                 ..GroupLag::default()
             };
+
             found.push((
                 lag,
                 logs.into_iter().map(|(log, committed)| ReadPosition { log, committed }).collect(),

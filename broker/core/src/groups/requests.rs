@@ -44,6 +44,7 @@ impl<'a> ConsumerGroups<'a> {
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
+
         let located = self.coordinator()?.locate(self, name, missing).await;
         located.inspect_err(|code| self.log_group_limit("request", name, *code))
     }

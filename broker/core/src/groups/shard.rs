@@ -98,6 +98,7 @@ impl Hosted {
         if seeded!(AnswerBeforeSave) {
             out.answers.extend(self.waiting.drain(..).map(|(ticket, reply)| (ticket, Ok(reply))));
         }
+
         let has_changed = *self.group.unsaved() != Unsaved::Nothing;
         match &mut self.write {
             Write::Running(_) if has_changed => {}
@@ -194,6 +195,7 @@ impl Shard {
         if !self.hosted.contains_key(name) && self.hosted.len() >= GROUPS_MAX {
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
+
         let new = || Hosted::new(Group::new(self.limits, epoch));
         let hosted = self.hosted.entry(name.to_owned()).or_insert_with(new);
         change(&mut hosted.group, &mut hosted.waiting);
@@ -224,6 +226,7 @@ impl Shard {
         if let Write::Running(answers) = write {
             out.answers.extend(answers.into_iter().map(|(ticket, reply)| (ticket, result.map(|()| reply))));
         }
+
         hosted.failures = if result.is_ok() { 0 } else { (hosted.failures + 1).min(10) };
         if let Err(error) = result {
             hosted.write =
@@ -239,9 +242,11 @@ impl Shard {
         if let Some(write) = hosted.step(now, out) {
             out.writes.push((name.to_owned(), write));
         }
+
         let is_done = hosted.group.is_idle() && matches!(hosted.write, Write::Done);
         let bytes = if is_done { 0 } else { hosted.group.bytes() };
         self.bytes = self.bytes - std::mem::replace(&mut hosted.bytes, bytes) + bytes;
+
         let wakes = hosted.deadline();
         if wakes != hosted.wakes {
             if let Some(before) = std::mem::replace(&mut hosted.wakes, wakes) {

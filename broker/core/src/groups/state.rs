@@ -76,6 +76,7 @@ mod tests {
             (S::CompletingRebalance, [Some(S::PreparingRebalance), None, Some(S::Stable), Some(S::Empty)]),
             (S::Stable, [Some(S::PreparingRebalance), None, None, Some(S::Empty)]),
         ];
+
         for (state, expected) in table {
             assert_eq!(events.map(|event| state.after(event)), expected, "{}", state.name());
         }

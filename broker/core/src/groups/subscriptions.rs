@@ -69,6 +69,7 @@ pub(super) fn assignment<'a>(partitions: impl Iterator<Item = (&'a str, Partitio
     let mut to = BytesMut::new();
     to.put_u16(0);
     put_count(&mut to, topics.len());
+
     for (topic, partitions) in topics {
         put_name(&mut to, topic);
         put_count(&mut to, partitions.len());

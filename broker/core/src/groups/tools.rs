@@ -74,6 +74,7 @@ impl ConsumerGroups<'_> {
                 deleted => deleted.map(|()| Answer::Done),
             },
         };
+
         answer
             .inspect_err(|error| self.log_group_limit("commit", &name, *error))
             .map_err(|error| of_group(error, group, name))
@@ -88,7 +89,10 @@ impl ConsumerGroups<'_> {
 
         self.context.admit_changes(1).await?;
         let results = join_all(names.iter().map(|name| self.delete_without_event(name))).await;
-        let (mut gone, mut deleted, mut is_complete) = (Vec::new(), Vec::new(), true);
+        let mut gone = Vec::new();
+        let mut deleted = Vec::new();
+        let mut is_complete = true;
+
         for (name, result) in names.iter().zip(results) {
             deleted.extend(result.is_ok().then_some(name.as_str()));
             match result {
@@ -98,11 +102,13 @@ impl ConsumerGroups<'_> {
                 Err(_) => is_complete = false,
             }
         }
+
         let missing = gone.iter().map(|name| name.as_str()).filter(|name| !deleted.contains(name));
         let is_recorded = self.record_deletions(&deleted, &Vec::from_iter(missing)).await;
         if !is_complete || !is_recorded {
             return Err(ProposeError::MayHaveCommitted { group: stored_by }.into());
         }
+
         let dead =
             |name: &String| ConsumerGroupSummary { name: name.clone(), state: "Dead".to_owned(), members: 0 };
         Ok(Answer::ConsumerGroups(gone.into_iter().map(dead).collect()))
@@ -130,6 +136,7 @@ impl ConsumerGroups<'_> {
                 format!("{} consumer groups, at most {DELETIONS_PER_REQUEST_MAX} are allowed", names.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
+
         let check = |name: &String| self.context.check(Operation::Delete, ResourceKind::ConsumerGroup, name);
         names.iter().try_for_each(check)
     }
@@ -176,16 +183,19 @@ impl ConsumerGroups<'_> {
                 (Operation::Read, name, logs.clone())
             }
         };
+
         self.context.check(operation, ResourceKind::ConsumerGroup, name)?;
         if logs.len() > OFFSETS_PER_REQUEST_MAX {
             let reason = format!("{} offsets, at most {OFFSETS_PER_REQUEST_MAX} are allowed", logs.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
+
         let catalogue = self.context.open()?.catalogue();
         for log in logs {
             self.context.check_log(Operation::Read, log)?;
             place::group_of(&catalogue, log)?;
         }
+
         let lost = || not_ready!("a raft group for consumer group `{name}`");
         Ok((catalogue.coordinator_group(name).ok_or_else(lost)?, name.clone()))
     }
@@ -201,6 +211,7 @@ impl ConsumerGroups<'_> {
         if stored.is_none() && active.is_none() {
             return Ok(None);
         }
+
         let committed = stored.map(|stored| positions::current(&catalogue, &stored)).unwrap_or_default();
         let committed = committed.into_iter().map(|(log, offset)| {
             (log, ConsumerPartitionInfo { log, committed: offset.offset.position(), member: None })
@@ -208,12 +219,14 @@ impl ConsumerGroups<'_> {
         let mut partitions: BTreeMap<LogId, ConsumerPartitionInfo> = committed.collect();
         let none = || (GroupState::Empty.name(), String::new(), Vec::new());
         let (state, assignor, members) = active.unwrap_or_else(none);
+
         for (place, member) in (0..).zip(&members) {
             for log in assigned(&catalogue, member) {
                 let unread = ConsumerPartitionInfo { log, committed: None, member: None };
                 partitions.entry(log).or_insert(unread).member = Some(place);
             }
         }
+
         Ok(Some(ConsumerGroupInfo {
             state: state.to_owned(),
             assignor,
@@ -273,6 +286,7 @@ impl ConsumerGroups<'_> {
         if commits.is_empty() {
             return Ok(());
         }
+
         let catalogue = located.catalogue();
         let logs: BTreeSet<LogId> = commits.iter().map(|commit| commit.log).collect();
         // A member that reads such a log has chosen another position, and would overwrite the commit.
@@ -283,6 +297,7 @@ impl ConsumerGroups<'_> {
                 .any(|log| logs.contains(&log));
             if is_read { Err(ErrorCode::NON_EMPTY_GROUP) } else { Ok(()) }
         };
+
         let command = |stored: Option<&ConsumerGroup>, is_settled, claim| {
             let missing = commits.into_iter().filter(|commit| is_missing(stored, commit.log));
             let set = missing.map(|Commit { log, offset, metadata }| {

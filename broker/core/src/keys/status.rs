@@ -58,11 +58,13 @@ impl Keys<'_> {
                 Some(Err(error)) => status.unknown.push(format!("the archive: {error}")),
             }
         }
+
         let (reports, finished, starts) = tokio::join!(
             Box::pin(handle.keyring().reports(REPORTS_MAX)),
             Box::pin(handle.keyring().finished(REPORTS_MAX)),
             Box::pin(self.shared.forwarding.own().ask_all(typed::plain_starts(), REPORTS_MAX)),
         );
+
         for (node, report) in reports {
             let Some(report) = report.filter(|_| starts.iter().any(|(other, _)| *other == node)) else {
                 status.unknown.push(format!("node {node} does not answer"));
@@ -71,6 +73,7 @@ impl Keys<'_> {
             report.given.iter().for_each(|id| note(&mut status, *id, |key| key.loaded_by.push(node)));
             report.needed.iter().for_each(|id| note(&mut status, *id, |key| key.nodes.push(node)));
         }
+
         // One line is enough for a silent node.
         if status.unknown.is_empty() {
             status.unknown.extend(doubt);
@@ -91,8 +94,9 @@ impl Keys<'_> {
         let deadline = effects.after(REPORTS_MAX);
         let mut running = effects.by(deadline, self.shared.inventory.lock()).await?;
         let begin = || {
-            let ((mut sender, result), handle, stopped) =
-                (oneshot::channel(), handle.clone(), self.context.stopped());
+            let (mut sender, result) = oneshot::channel();
+            let handle = handle.clone();
+            let stopped = self.context.stopped();
             effects.executor.spawn(Box::pin(async move {
                 let archived = tokio::select! {
                     biased;
@@ -104,6 +108,7 @@ impl Keys<'_> {
             }));
             result
         };
+
         let known = running.take().filter(|known| !effects.has_passed(known.abandoned_at));
         let mut result = known.map_or_else(begin, |known| known.result);
         let Some(ended) = effects.by(deadline, &mut result).await else {
@@ -116,7 +121,8 @@ impl Keys<'_> {
 
 /// The rotations that only the archive remembers, because an unsafe recovery has continued with an older disk.
 fn forgotten_rotations(status: &KeyStatus, catalogue: &Catalogue) -> Vec<String> {
-    let (known, mut lines) = (catalogue.known_master_keys(), Vec::new());
+    let known = catalogue.known_master_keys();
+    let mut lines = Vec::new();
     for MasterKeyUse { id, loaded_by, backups, deleted_channels, .. } in &status.keys {
         let is_archived = !(backups.is_empty() && deleted_channels.is_empty());
         if is_archived && !loaded_by.is_empty() && !known.contains(id) {
@@ -132,7 +138,12 @@ fn forgotten_rotations(status: &KeyStatus, catalogue: &Catalogue) -> Vec<String>
 /// Changes the entry of a master key, which it adds if necessary.
 fn note(status: &mut KeyStatus, id: MasterKeyId, change: impl FnOnce(&mut MasterKeyUse)) {
     let place = status.keys.binary_search_by_key(&id, |key| key.id).unwrap_or_else(|place| {
-        let (retired, loaded_by, nodes, channels, deleted_channels, backups) = Default::default();
+        let retired = Default::default();
+        let loaded_by = Default::default();
+        let nodes = Default::default();
+        let channels = Default::default();
+        let deleted_channels = Default::default();
+        let backups = Default::default();
         status.keys.insert(
             place,
             MasterKeyUse { id, retired, loaded_by, nodes, channels, deleted_channels, backups },
@@ -163,6 +174,7 @@ fn add_archive(status: &mut KeyStatus, archived: ArchivedKeys) {
     if archived.missing > 0 {
         status.unfinished.push(format!("the archive lacks {} key files", archived.missing));
     }
+
     status.plain_channels.extend(archived.plain_deleted);
     for (generation, name, masters) in archived.deleted {
         for id in masters {
@@ -173,6 +185,7 @@ fn add_archive(status: &mut KeyStatus, archived: ArchivedKeys) {
             });
         }
     }
+
     for backup in archived.backups {
         backup.masters.iter().for_each(|id| note(status, *id, |key| key.backups.push(backup.name.clone())));
         status.unknown.extend(backup.unknown.map(|why| format!("backup {}: {why}", backup.name)));
@@ -199,8 +212,10 @@ fn plain_channels(
             starts.entry(log).and_modify(|lowest| *lowest = start.min(*lowest)).or_insert(start);
         }
     }
+
     let range = |log: LogId| {
-        let (start, end) = (starts.get(&log).copied().unwrap_or(Offset(0)), catalogue.plain_end(log));
+        let start = starts.get(&log).copied().unwrap_or(Offset(0));
+        let end = catalogue.plain_end(log);
         end.is_none_or(|end| start < end).then_some(PlainRange { partition: log.partition, start, end })
     };
     let of_channel = |channel: &Channel| {

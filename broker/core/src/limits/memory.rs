@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn the_smallest_node_keeps_less_but_can_follow_any_leader() {
-        let (small, full) = (MemoryLimit::new(0).tuning(), NodeTuning::default());
+        let small = MemoryLimit::new(0).tuning();
+        let full = NodeTuning::default();
         assert!(small.limits.tail_bytes_kept < full.limits.tail_bytes_kept);
         assert_eq!(small.limits.tail_bytes_max, full.limits.tail_bytes_max);
         assert!(small.limits.uncommitted_bytes_max > full.limits.entry_bytes_max);

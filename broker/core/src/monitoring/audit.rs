@@ -67,6 +67,7 @@ impl Writer {
         if creates || handle.catalogue().audits() {
             self.own.begin_auditing();
         }
+
         let writer = Arc::clone(self);
         let watchdog = Arc::clone(handle.watchdog());
         self.own.effects().executor.spawn(watchdog.watch("audit log", Pace::OnDemand, async move {
@@ -125,6 +126,7 @@ impl Writer {
             let failure = self.create().await.err();
             let is_upgraded = handle.catalogue().version_known() >= AUDIT_VERSION;
             note_attempt(CREATION, NOT_CREATED, failure.as_ref().filter(|_| is_upgraded));
+
             let Some(error) = failure else { return };
             if pause < CREATION_PAUSE_MAX && pause * 2 >= CREATION_PAUSE_MAX {
                 tracing::warn!(
@@ -132,6 +134,7 @@ impl Writer {
                     "{NOT_CREATED}, and keeps trying: finish the upgrade, or make space for the channel `{AUDIT_CHANNEL}`"
                 );
             }
+
             self.own.effects().sleep(pause).await;
             pause = (pause * 2).min(CREATION_PAUSE_MAX);
         }
@@ -151,11 +154,13 @@ impl Writer {
             return false;
         };
         drop(catalogue);
+
         if let Err(error) = self.append(CHANGES, &batch).await {
             tracing::debug!(%error, "the audit log has not taken the changes yet");
             self.own.effects().sleep(PAUSE).await;
             return false;
         }
+
         while self.leads(handle) {
             let written = Command::Meta(MetaCommand::ChangeAudit(AuditCommand::Written { last }));
             if let Ok(Outcome::Recorded) =
@@ -188,6 +193,7 @@ impl Writer {
         if self.own.handle().is_none_or(|handle| handle.catalogue().audit_log().is_none()) {
             return Ok(());
         }
+
         let mut unsent = self.unsent.lock().await;
         self.send(&mut unsent).await?;
         let node = self.own.node();
@@ -258,6 +264,7 @@ fn activity_record(node: NodeId, Counted { activity, time, count }: &Counted) ->
         (ActivityKind::Write, Some(channel)) => format!("began to write channel `{channel}`"),
         (_, Some(line)) => line.clone(),
     };
+
     let record = json!({
         "type": kind,
         "time": time,

@@ -18,11 +18,13 @@ impl Monitoring<'_> {
     /// event yet, it waits as long as the request asks for, but no longer than a fetch may wait.
     pub async fn events(self, request: EventsRequest) -> Result<EventPage, BrokerError> {
         self.context.check_cluster(Operation::Describe)?;
-        let (handle, EventsRequest { after, count, wait_ms }) = (self.context.open()?, request);
+        let handle = self.context.open()?;
+        let EventsRequest { after, count, wait_ms } = request;
         // A reader that does not wait expects the change that it has just made through another node.
         if wait_ms == 0 && handle.confirmation() == Confirmation::Recent {
             self.context.catch_up_catalogue().await;
         }
+
         let wait = Duration::from_millis(wait_ms.into()).min(self.context.limits().fetch_wait);
         let mut last = handle.watch_events();
         let arrived = async {
@@ -32,6 +34,7 @@ impl Monitoring<'_> {
                 () = self.context.stopped() => {}
             }
         };
+
         self.context.effects().by(self.context.effects().after(wait), arrived).await;
         // The permission may have ended meanwhile.
         self.context.check_cluster(Operation::Describe)?;
@@ -63,6 +66,7 @@ impl Monitoring<'_> {
                 return Err(BrokerError::InvalidRequest { reason });
             }
         }
+
         self.context.change_catalogue(MetaCommand::AcknowledgeLoss { number }).await?;
         self.context
             .until(deadline, |catalogue| {

@@ -71,7 +71,10 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(effects: &Effects) -> Self {
-        let (newest, ages, concerns, mirrors) = Default::default();
+        let newest = Default::default();
+        let ages = Default::default();
+        let concerns = Default::default();
+        let mirrors = Default::default();
         Self { started: effects.now(), newest, ages, concerns, mirrors }
     }
 }
@@ -88,7 +91,9 @@ impl Monitoring<'_> {
     /// recorded, stuck moves are found, and the log tells when the level changed, although nobody looks.
     pub async fn watch_health(self) {
         let watch = async {
-            let (mut level, mut stalled, mut moves) = (Level::Healthy, Vec::new(), MoveWatch::default());
+            let mut level = Level::Healthy;
+            let mut stalled = Vec::new();
+            let mut moves = MoveWatch::default();
             loop {
                 self.context.effects().sleep(WATCH_INTERVAL).await;
                 stalled = self.log_stalls(&stalled);
@@ -99,6 +104,7 @@ impl Monitoring<'_> {
                     *self.shared.health.concerns.lock() = BalanceConcerns::default();
                     continue;
                 }
+
                 let Ok(health) = self.verdict(AGE_MAX).await else { continue };
                 let concerns = moves.observe(self.shared.own().cluster(), handle, &health).await;
                 *self.shared.health.concerns.lock() = concerns;
@@ -133,11 +139,13 @@ impl Monitoring<'_> {
         if !self.context.catch_up_catalogue().await {
             return Err(not_ready!("the list of nodes"));
         }
+
         let confirmed = self.context.open()?.confirm_time(time).await;
         if !confirmed.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })? {
             let text = "asked to confirm the time of the clocks, which was not in doubt".to_owned();
             return self.context.record_repetition(EventKind::Member, text).await;
         }
+
         self.context
             .record_event(EventKind::Member, "the time of the clocks was confirmed".to_owned())
             .await?;
@@ -182,6 +190,7 @@ impl Monitoring<'_> {
                 damaged.entry(one.log).or_default().insert(report.node);
             }
         }
+
         Ok(damaged.into_iter().find_map(|(log, nodes)| {
             let group = catalogue.channel_of(log.generation)?.group(log.partition)?;
             let replicas = catalogue.group(group)?.wanted().map(|(_, replica)| replica.node);
@@ -191,13 +200,16 @@ impl Monitoring<'_> {
 
     /// A verdict whose survey began at most `age_max` before the call.
     async fn verdict(self, age_max: Duration) -> Result<Arc<Health>, BrokerError> {
-        let (effects, handle) = (self.context.effects(), self.context.open()?);
+        let effects = self.context.effects();
+        let handle = self.context.open()?;
         let oldest = effects.now().saturating_sub(age_max);
         let mut newest = self.shared.health.newest.lock().await;
         if let Some((_, health)) = newest.as_ref().filter(|(begun, _)| *begun > oldest) {
             return Ok(Arc::clone(health));
         }
-        let (begun, own) = (effects.now(), self.shared.own());
+
+        let begun = effects.now();
+        let own = self.shared.own();
         let ((time, reports), mirrors) =
             tokio::join!(Box::pin(own.settled_reports(handle)), Box::pin(own.survey_mirrors()));
         let leader = handle.leader(GroupId::META).filter(|leader| reports.contains_key(leader));
@@ -209,22 +221,27 @@ impl Monitoring<'_> {
             Box::pin(own.stuck_queues(&reports)),
             Box::pin(own.balance_concerns(leader)),
         );
+
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
         let directories = handle.other_directories();
         let survey = Survey::new(&catalogue, self.context.node(), time, &reports);
-        let (stamp, time_doubt) = (handle.append_time(), handle.time_doubt());
+        let stamp = handle.append_time();
+        let time_doubt = handle.time_doubt();
         let concerns = concerns.unwrap_or_default();
         let mut survey = Survey { held, queues, mirrors, concerns, directories, stamp, time_doubt, ..survey };
+
         survey.keys = keys;
         survey.settings = settings;
         survey.excuse_starts(&self.new_children(handle, &catalogue));
+
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {
             findings::blame_retired_directory(&mut health);
         } else if handle.is_empty() || handle.groups().is_empty() {
             findings::blame_empty_directory(&mut health, handle.unknown_because());
         }
+
         // A loss stays for good, so an outdated catalogue is no reason for one.
         for loss in losses.into_iter().filter(|_| is_confirmed) {
             handle.note_loss(loss.key, loss.text, loss.logs);
@@ -238,7 +255,8 @@ impl Monitoring<'_> {
         let effects = self.context.effects();
         let mut again = AGAIN_AT.map(|time| effects.after(time)).into_iter();
         loop {
-            let (time, reports) = (effects.clock.wall(), self.reports(self.report(handle)).await);
+            let time = effects.clock.wall();
+            let reports = self.reports(self.report(handle)).await;
             let may_settle =
                 Survey::new(&handle.catalogue(), self.context.node(), time, &reports).may_change_leader();
             match again.find(|at| may_settle && !effects.has_passed(*at)) {

@@ -60,8 +60,10 @@ fn gauge(page: &mut Registry, name: &str, help: &str, value: Option<u64>) {
 impl Monitoring<'_> {
     /// All metrics of this node, for Prometheus. `log_lines_lost` comes from the program that writes the log.
     pub async fn metrics_page(self, log_lines_lost: u64) -> String {
-        let (own, effects) = (self.shared.own(), self.context.effects());
-        let (deadline, handle) = (effects.after(PART_WITHIN), self.context.attached().ok());
+        let own = self.shared.own();
+        let effects = self.context.effects();
+        let deadline = effects.after(PART_WITHIN);
+        let handle = self.context.attached().ok();
         let (readiness, health, sizes, lags, queues) = tokio::join!(
             Box::pin(self.cluster().readiness()),
             Box::pin(async { effects.by(deadline, own.health()).await?.ok() }),
@@ -74,13 +76,16 @@ impl Monitoring<'_> {
                 queues.filter(|_| !own.context.is_cut_off())
             }),
         );
+
         let process =
             effects.by(effects.after(PART_WITHIN), effects.blocking(async { process::read() })).await;
-        let (metrics, mut page) = (self.context.metrics(), Registry::default());
+        let metrics = self.context.metrics();
+        let mut page = Registry::default();
         verdict::publish(&mut page, health.as_deref());
         mirrors::publish(&mut page, &own.surveyed_mirrors().filter(|_| health.is_some()).unwrap_or_default());
         process.into_iter().flatten().flatten().for_each(|process| process.publish(&mut page));
         self.context.counts().register(&mut page);
+
         let help = "Log lines dropped because standard error was not read in time.";
         register(&mut page, "tidelog_log_lines_lost_total", help, ConstCounter::new(log_lines_lost));
         let seconds = |time: TimestampMs| u64::try_from(time.get() / 1000).unwrap_or(0);
@@ -100,11 +105,14 @@ impl Monitoring<'_> {
             /// Committed entries that this node has not applied yet.
             "tidelog_recovery_entries_to_apply" readiness.entries_to_apply;
         }
+
         if let Some(handle) = handle {
-            let (names_max, traffic) = (self.shared.usage.names_max(), self.records().traffic());
+            let names_max = self.shared.usage.names_max();
+            let traffic = self.records().traffic();
             let sizes = sizes.as_ref().map(|sizes| sizes.1.as_slice()).unwrap_or_default();
             names::channels(&mut page, names_max, traffic, &handle.catalogue(), sizes, health.as_deref());
             names::consumer_groups(&mut page, names_max, lags.as_deref());
+
             let queues = queues.as_deref().and_then(Option::as_ref);
             queues::publish(&mut page, names_max, &handle.catalogue(), queues);
             balance::publish(&mut page, handle);
@@ -115,6 +123,7 @@ impl Monitoring<'_> {
                 transport.metrics().publish(&mut page);
             }
         }
+
         recovered(&mut page, metrics.recovered());
         metrics.publish(&mut page);
         text(&page)
@@ -154,6 +163,7 @@ fn raft(page: &mut Registry, here: NodeId, groups: &[Arc<GroupStatus>]) {
         let samples = groups.iter().map(|status| (vec![label("group", status.group.get())], read(status)));
         register(page, name, help, Samples::gauges(samples));
     }
+
     let mut lags = Vec::new();
     for status in groups {
         // While a replica is replaced, the node has two members of the group. The lag of the lost
@@ -166,6 +176,7 @@ fn raft(page: &mut Registry, here: NodeId, groups: &[Arc<GroupStatus>]) {
             lags.push((labels, status.last.get().saturating_sub(matched.get())));
         }
     }
+
     let help = "Entries that the newest replica on `node` lacks, as reported by its leader.";
     register(page, "tidelog_replication_lag_entries", help, Samples::gauges(lags));
 }
@@ -206,6 +217,7 @@ fn recovered(page: &mut Registry, counts: RecoveryCounts) {
         /// Offsets that cannot be read because of disk errors.
         "tidelog_recovery_unread_offsets" counts.unread_offsets;
     }
+
     let took = ConstGauge::new(Duration::from_micros(counts.took_us).as_secs_f64());
     register(page, "tidelog_recovery_seconds", "Total duration of the recovery of all logs.", took);
 }
@@ -230,6 +242,7 @@ mod tests {
             learner: false,
             caught_up: false,
         };
+
         let led = GroupStatus { peers: vec![peer(9, 10), peer(8, 3)], ..status(GROUP) };
         let mut page = Registry::default();
         raft(&mut page, NodeId(0), &[Arc::new(led)]);

@@ -78,7 +78,8 @@ impl Monitoring<'_> {
     /// was asked for does not answer.
     pub async fn usage(self, request: UsageRequest) -> Result<UsageAnswer, BrokerError> {
         self.check_usage(&request)?;
-        let (own, handle) = (self.shared.own(), self.context.open()?);
+        let own = self.shared.own();
+        let handle = self.context.open()?;
         let may_see = |channel: &str| self.context.may(Operation::Describe, ResourceKind::Channel, channel);
         Ok(match request {
             UsageRequest::Channels => {
@@ -126,8 +127,8 @@ impl Monitoring<'_> {
                 UsageAnswer::NodeUnread(own.unread_here(handle, &positions).await?)
             }
             UsageRequest::NodeHistory => {
-                let (samples, now) =
-                    (self.shared.usage.history.samples(), self.context.effects().clock.wall());
+                let samples = self.shared.usage.history.samples();
+                let now = self.context.effects().clock.wall();
                 UsageAnswer::NodeHistory { samples, now }
             }
             UsageRequest::Queues => {

@@ -79,6 +79,7 @@ impl Ahead {
         if self.is_reading || first >= after(WINDOW_MS / 2) || self.kept.bytes > bytes_max / 2 {
             return None;
         }
+
         let bytes_max = bytes_max - self.kept.bytes;
         let due_soon = delays.known_from(first).take_while(|due| *due < after(WINDOW_MS));
         let mut wanted: Vec<Due> = due_soon.take(bytes_max / ENTRY_BYTES).collect();
@@ -90,7 +91,8 @@ impl Ahead {
 
     /// Takes the result of the pass, except for the records up to `mark`.
     pub(super) fn end(&mut self, pass: Pass, mark: Due) {
-        (self.next, self.is_reading) = (pass.end, false);
+        self.next = pass.end;
+        self.is_reading = false;
         for (due, batch) in pass.found.batches.into_iter().filter(|(due, _)| *due > mark) {
             self.kept.insert(due, batch);
         }
@@ -114,6 +116,7 @@ impl Pass {
             if page.as_ref().is_none_or(|page| offset >= page.next) {
                 page = queues.read_page(log, isolation, offset, Access::Sequential).await.ok();
             }
+
             match page.as_ref().map_or(RecordLookup::Later, |page| page.find(offset)) {
                 RecordLookup::Record(record, batch) if record.bytes.len() < self.bytes_max => {
                     self.keep(due, with_records(batch, &[&record.bytes]).bytes());
@@ -160,10 +163,12 @@ mod tests {
     #[test]
     fn each_record_is_read_ahead_once_in_the_order_of_the_log_and_within_the_budget() {
         let mut queue = Queue::at(Offset::ZERO, TimestampMs::ZERO);
-        let (mut delays, mut ahead) = (Delays::of(&queue, 100), Ahead::default());
+        let mut delays = Delays::of(&queue, 100);
+        let mut ahead = Ahead::default();
         for second in [140, 120, 110, 100] {
             delays.pass(&mut queue, due(second));
         }
+
         assert_eq!(pass(&mut ahead, &delays, 60, 10), [0; 0], "too early");
         assert_eq!(pass(&mut ahead, &delays, 75, 2), [120, 110, 100]);
         assert_eq!(pass(&mut ahead, &delays, 100, 2), [0; 0], "no space");

@@ -139,6 +139,7 @@ impl Delays {
             let due =
                 self.cache.first().copied().filter(|due| *due < self.complete_below() && is_due(due.0))?;
             self.cache.pop_first();
+
             // Without a span, retention has removed the record.
             let Some((start, span)) = span_of(&queue.spans, due.1) else { continue };
             queue.progress.mark = due;
@@ -151,6 +152,7 @@ impl Delays {
                 let count = if *removed > 0 { removed } else { skipped };
                 *count = count.saturating_sub(1);
             }
+
             self.set(queue, start, Some(Span { count: span.count.saturating_sub(1), ..span }));
             if span.last <= due {
                 self.remove(queue, start);
@@ -167,6 +169,7 @@ impl Delays {
         {
             self.remove(queue, start);
         }
+
         self.shrink();
         if queue.spans.is_empty() && !self.is_searching() {
             self.cache.clear();
@@ -195,8 +198,11 @@ impl Delays {
         if !is_soon || self.is_searching() || self.cache.len() > self.capacity / 2 {
             return None;
         }
-        let (floor, mark) = (std::mem::replace(&mut self.cutoff, LAST), queue.progress.mark);
+
+        let floor = std::mem::replace(&mut self.cutoff, LAST);
+        let mark = queue.progress.mark;
         self.searching_from = Some(floor);
+
         let spans = queue.spans.iter().filter(|(_, span)| span.last >= floor && span.last > mark);
         let mut spans: Vec<_> = spans.map(|(start, span)| (*start, *span)).collect();
         spans.sort_unstable_by_key(|(start, span)| std::cmp::Reverse((span.lowest, *start)));
@@ -226,7 +232,8 @@ pub(super) fn span_of(spans: &BTreeMap<Offset, Span>, offset: Offset) -> Option<
 }
 
 fn merged(first: Span, second: Span) -> Span {
-    let (lowest, last) = (first.lowest.min(second.lowest), first.last.max(second.last));
+    let lowest = first.lowest.min(second.lowest);
+    let last = first.last.max(second.last);
     Span { end: second.end, lowest, last, count: first.count.saturating_add(second.count) }
 }
 

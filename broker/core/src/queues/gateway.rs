@@ -85,7 +85,8 @@ impl<'a> WorkQueues<'a> {
     pub async fn subscribe_anywhere(self, group: &str, channel: &str) -> Result<(), ErrorReply> {
         let starts = self.default_starts(group, channel).await.map_err(|error| error.reply())?;
         self.create_for_workers(group, channel).await?;
-        let (group, channel) = (group.to_owned(), channel.to_owned());
+        let group = group.to_owned();
+        let channel = channel.to_owned();
         self.route(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await
     }
 
@@ -98,6 +99,7 @@ impl<'a> WorkQueues<'a> {
         if Box::pin(self.forwarder().ask(typed::consumer_group(group))).await?.is_some() {
             return Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }.reply());
         }
+
         // A refused subscription must leave no group behind, because this client may not be able to delete it.
         drop(self.admit_subscription(&catalogue, channel).map_err(|error| error.reply())?);
         let changes = WORKER_SETTINGS.map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
@@ -110,9 +112,10 @@ impl<'a> WorkQueues<'a> {
         let catalogue = self.current_catalogue().await?;
         let unknown = || BrokerError::UnknownChannel { name: channel.to_owned() };
         let generation = place::live(&catalogue, channel).ok_or_else(unknown)?.generation;
-        let (first, found) =
-            (LogId { generation, partition: Partition(0) }, catalogue.share_groups().get(group));
+        let first = LogId { generation, partition: Partition(0) };
+        let found = catalogue.share_groups().get(group);
         let has_start = found.is_some_and(|found| found.settings.contains_key("share.auto.offset.reset"));
+
         if has_start || queue_of(&catalogue, group, first).is_ok() {
             return Ok(Vec::new());
         }
@@ -129,7 +132,8 @@ impl<'a> WorkQueues<'a> {
         let catalogue = self.current_catalogue().await?;
         let unknown = || BrokerError::UnknownChannel { name: channel.to_owned() };
         let found = place::live(&catalogue, channel).ok_or_else(unknown)?;
-        let (generation, uuid) = (found.generation, found.uuid);
+        let generation = found.generation;
+        let uuid = found.uuid;
         let queue = queue_of(&catalogue, group, LogId { generation, partition: Partition(0) })?;
         Ok(QueueGateway { queues: self, group, generation, uuid, queue })
     }
@@ -171,15 +175,20 @@ impl QueueGateway<'_> {
         meter: &Meter,
         budget: &mut impl ResponseBudget,
     ) -> Result<Vec<LockedJob>, BrokerError> {
-        let (context, effects) = (self.queues.context, self.queues.context.effects());
-        let (deadline, quota_wait) = (effects.after(wait), wait.max(QUOTA_WAIT_MIN));
-        let (quota_deadline, mut asks_all) = (effects.after(quota_wait), true);
+        let context = self.queues.context;
+        let effects = self.queues.context.effects();
+        let deadline = effects.after(wait);
+        let quota_wait = wait.max(QUOTA_WAIT_MIN);
+        let quota_deadline = effects.after(quota_wait);
+        let mut asks_all = true;
+
         loop {
             let next_pass = effects.after(PASS_MIN);
             let (leaders, changed) = self.queues.leaders_with_work(self.group, self.generation, asks_all)?;
             let mut leaders = Vec::from_iter(leaders);
             let first = narrow(self.queues.random_token()? >> 32).checked_rem(leaders.len()).unwrap_or(0);
             leaders.rotate_left(first);
+
             let mut outcome = Ok(Vec::new());
             for leader in leaders {
                 match Box::pin(self.take_at(leader, count, meter, budget, (quota_deadline, quota_wait))).await
@@ -190,10 +199,12 @@ impl QueueGateway<'_> {
                 }
                 budget.shrink(0);
             }
+
             let is_final = outcome.as_ref().is_err_and(|error| error.reply().retry == Retry::Never);
             if is_final || effects.has_passed(deadline) {
                 return outcome;
             }
+
             effects.by(deadline, changed).await;
             effects.sleep_until(next_pass).await;
             if context.is_stopping() {
@@ -212,7 +223,8 @@ impl QueueGateway<'_> {
         budget: &mut impl ResponseBudget,
         (quota_deadline, quota_wait): (Deadline, Duration),
     ) -> Result<Vec<LockedJob>, BrokerError> {
-        let (context, effects) = (self.queues.context, self.queues.context.effects());
+        let context = self.queues.context;
+        let effects = self.queues.context.effects();
         let leader = leader.ok_or_else(|| not_ready!("a partition without a leader"))?;
         let late = || BrokerError::OverQuota { node: context.node(), seconds: quota_wait.as_secs() };
         let until = quota_deadline.max(effects.after(PASS_MIN));
@@ -229,6 +241,7 @@ impl QueueGateway<'_> {
             wait_ms: 0,
             acknowledgements: Vec::new(),
         });
+
         let (taken, batches) =
             self.queues.forwarder().ask_node(leader, request).await.map_err(BrokerError::Forwarded)?;
         let payload = Bytes::from(batches.concat());
@@ -281,11 +294,15 @@ impl QueueGateway<'_> {
             offsets.insert(offset);
             places.push(place);
         }
-        let (report, mut sent) = (report.map(FailureReport::shortened), Vec::new());
+
+        let report = report.map(FailureReport::shortened);
+        let mut sent = Vec::new();
         for (take, (offsets, _)) in &takes {
             sent.push(self.acknowledge_take(*take, offsets, kind, report.clone()));
         }
-        let (results, mut failed) = (join_all(sent).await, BTreeMap::new());
+
+        let results = join_all(sent).await;
+        let mut failed = BTreeMap::new();
         for ((_, places), result) in takes.values().zip(results) {
             failed.extend(places.iter().filter_map(|place| Some((*place, result.clone().err()?))));
         }
@@ -320,8 +337,8 @@ impl QueueGateway<'_> {
 
     fn parse(self, receipt: &str) -> Option<(Partition, Offset, u64)> {
         let mut parts = receipt.split('-');
-        let (partition, offset) =
-            (Partition(parts.next()?.parse().ok()?), Offset(parts.next()?.parse().ok()?));
+        let partition = Partition(parts.next()?.parse().ok()?);
+        let offset = Offset(parts.next()?.parse().ok()?);
         let holder = u64::from_str_radix(parts.next()?, 16).ok()?;
         (self.receipt(partition, offset, holder) == receipt).then_some((partition, offset, holder))
     }

@@ -110,11 +110,13 @@ impl<'a> WorkQueues<'a> {
         let mut after = stored_settings(&catalogue, group);
         after.retain(|name, _| !changes.contains_key(name));
         after.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+
         let mut settings = ShareSettings::of(&after);
         Box::pin(self.check_old_target(&catalogue, group, settings.dead_letters.as_deref())).await?;
         let mut channels =
             catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
         let old_target = settings_of(&catalogue, group).dead_letters;
+
         if moves_letters(changes) && (old_target.is_some() || settings.dead_letters.is_some()) {
             settings
                 .dead_letters
@@ -128,6 +130,7 @@ impl<'a> WorkQueues<'a> {
                 self.check_unattended(reads.chain([(Operation::Write, target)]))?;
             }
         }
+
         let new_target = settings.dead_letters.as_ref().filter(|new| old_target.as_ref() != Some(*new));
         new_target.into_iter().try_for_each(|target| self.check_new_target(&catalogue, target))?;
         // A channel with delays may be newer than the order. That must not stand in the way of other changes.
@@ -192,6 +195,7 @@ impl<'a> WorkQueues<'a> {
             .iter()
             .flat_map(|found| found.channels.keys().cloned())
             .collect();
+
         let (queues, unknown) = self.states(catalogue, group, logs_of(catalogue, &names)).await;
         // A retried record may be read from its letter, and the letter of a dead one may be on its way.
         let may_need_letters =
@@ -199,6 +203,7 @@ impl<'a> WorkQueues<'a> {
         if unknown.is_empty() && !queues.iter().any(may_need_letters) {
             return Ok(());
         }
+
         Err(invalid_request!(
             "channel `{}` may have the only copies of jobs, and `retention.finished` could remove them after this change: \
                  set `retention.finished=false` on that channel, or repeat this when the group has no dead letters and no \
@@ -237,6 +242,7 @@ impl<'a> WorkQueues<'a> {
         if !only_new {
             self.context.admit_changes(1).await?;
         }
+
         let before = self.context.open()?.catalogue();
         let _share = self.admit_group(&before, group)?;
         if moves_letters(&changes) {
@@ -248,6 +254,7 @@ impl<'a> WorkQueues<'a> {
                 .is_none_or(|name| name.as_ref().is_some_and(|name| !name.is_empty()));
             changes.insert(PRINCIPAL.to_owned(), principal.filter(|_| keeps_target || had_target));
         }
+
         let text = listed(
             changes.iter().map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("(default)"))),
         );
@@ -283,7 +290,8 @@ impl<'a> WorkQueues<'a> {
     pub fn coordinated(self) -> Result<Vec<ListedGroup>, BrokerError> {
         self.context.check_lists()?;
         let handle = self.context.open()?;
-        let (catalogue, here) = (handle.catalogue(), Some(self.context.node()));
+        let catalogue = handle.catalogue();
+        let here = Some(self.context.node());
         let is_listed = |name: &&str| {
             catalogue.share_groups().has_subscribed(name)
                 && catalogue.coordinator_group(name).is_some_and(|group| handle.leader(group) == here)
@@ -321,13 +329,16 @@ impl<'a> WorkQueues<'a> {
         if catalogue.share_groups().get(group).is_none() {
             return Ok(None);
         }
+
         let members = self.await_members(group).await?.into_iter().map(|(member, _)| ConsumerMemberInfo {
             id: member.member_id,
             instance: None,
             client: member.client_id,
             host: member.client_host.trim_start_matches('/').to_owned(),
         });
-        let (members, channels) = (members.collect(), self.visible_channels(&catalogue, group));
+
+        let members = members.collect();
+        let channels = self.visible_channels(&catalogue, group);
         let (queues, unknown) = self.states(&catalogue, group, logs_of(&catalogue, &channels)).await;
         let settings = match self.settings(group) {
             Err(BrokerError::Denied { .. }) => Vec::new(),
@@ -344,7 +355,8 @@ impl<'a> WorkQueues<'a> {
         mut logs: BTreeSet<LogId>,
     ) -> (Vec<QueueInfo>, Vec<LogId>) {
         logs.retain(|log| queue_of(catalogue, group, *log).is_ok());
-        let (all, mut queues) = (Vec::from_iter(logs.iter().copied()), Vec::new());
+        let all = Vec::from_iter(logs.iter().copied());
+        let mut queues = Vec::new();
         let asking = all.chunk_by(|one, next| one.generation == next.generation).filter_map(|logs| {
             let queue = queue_of(catalogue, group, *logs.first()?).ok()?;
             let placed: Vec<_> =
@@ -353,6 +365,7 @@ impl<'a> WorkQueues<'a> {
                 typed::queue_states(queue, stored_by, logs)
             }))
         });
+
         let answers = futures_util::future::join_all(asking.collect::<Vec<_>>()).await;
         for found in answers.into_iter().flatten().flatten() {
             queues.extend(found.into_iter().filter(|queue| logs.remove(&queue.log)));
@@ -392,7 +405,8 @@ impl<'a> WorkQueues<'a> {
     /// failure after a change is [`BrokerError::PartlyReset`]. After any other error, no queue is reset.
     pub async fn reset(self, group: &str, starts: Vec<(LogId, Offset)>) -> Result<(), BrokerError> {
         self.coordinate(Operation::Read, group)?;
-        let (catalogue, starts) = (self.current_catalogue().await?, BTreeMap::from_iter(starts));
+        let catalogue = self.current_catalogue().await?;
+        let starts = BTreeMap::from_iter(starts);
         let mut by_channel = Starts::new();
         for (&log, &start) in &starts {
             self.context.check_log(Operation::Read, log)?;
@@ -401,6 +415,7 @@ impl<'a> WorkQueues<'a> {
                 .or_default()
                 .push((place::group_of(&catalogue, log)?, (log, start)));
         }
+
         let mut forgetting = BTreeSet::new();
         for QueueInfo { log, dead_letters, .. } in
             self.check_unused(&catalogue, group, starts.keys().copied().collect()).await?
@@ -411,6 +426,7 @@ impl<'a> WorkQueues<'a> {
                 forgetting.insert(log.generation);
             }
         }
+
         for (&generation, starts) in &by_channel {
             let name = catalogue.name_of(generation).unwrap_or_default();
             if let Some(queue) = active(&catalogue, group, name) {
@@ -421,6 +437,7 @@ impl<'a> WorkQueues<'a> {
                 check_channel(&catalogue, &settings_of(&catalogue, group), name)?;
             }
         }
+
         self.context.admit_changes(by_channel.len()).await?;
         let mut is_changed = false;
         let applied =
@@ -463,6 +480,7 @@ impl<'a> WorkQueues<'a> {
             );
             let reset = |stored_by, starts| typed::reset_queue(queue, stored_by, starts);
             let answers = self.at_leaders(starts.into_iter(), reset).await;
+
             if answers.iter().any(may_have_changed) {
                 *is_changed = true;
                 let verb = if answers.iter().all(Result::is_ok) { "reset" } else { "may have reset" };
@@ -500,9 +518,11 @@ impl<'a> WorkQueues<'a> {
         let chosen = found.channels.iter().filter(|(name, _)| channel.is_none_or(|channel| channel == *name));
         let (names, queues): (Vec<_>, Vec<_>) =
             chosen.map(|(name, subscription)| (name.clone(), subscription.queue)).unzip();
+
         if channel.is_some() && queues.is_empty() {
             return nothing_left().await.map(|()| false);
         }
+
         self.check_unused(&catalogue, group, logs_of(&catalogue, &names)).await?;
         self.context.admit_changes(1).await?;
         self.change(group, ShareChange::Delete { queues, with_group: channel.is_none() }).await?;

@@ -108,9 +108,11 @@ impl Answers {
         for (result, to) in self.done.drain(..) {
             drop(to.send(stored.clone().and(result)));
         }
+
         for (result, to) in self.settled.drain(..) {
             drop(to.send(stored.clone().and(result)));
         }
+
         let left = self.taken.drain(..).filter_map(|(holder, acquired, to)| {
             Some((holder, to.send(stored.clone().and(acquired)).err()?.ok()?))
         });

@@ -160,10 +160,15 @@ struct QueueLeader {
 
 impl Task {
     async fn run(mut self, mut inbox: mpsc::Receiver<Job>) {
-        let (effects, mut stopped) = (self.shared.own.effects(), self.shared.own.stopped());
-        let (mut leader, mut loads, mut jobs) = (None::<QueueLeader>, 0, Vec::new());
-        let (mut next, mut idle_at) = (effects.after(TICK), effects.after(IDLE_MAX));
+        let effects = self.shared.own.effects();
+        let mut stopped = self.shared.own.stopped();
+        let mut leader = None::<QueueLeader>;
+        let mut loads = 0;
+        let mut jobs = Vec::new();
+        let mut next = effects.after(TICK);
+        let mut idle_at = effects.after(IDLE_MAX);
         let mut awaited = Awaited { jobs: 0, until: next };
+
         loop {
             tokio::select! {
                 biased;
@@ -172,12 +177,14 @@ impl Task {
                 () = effects.sleep_until(next) => {}
             }
             awaited.gather(effects, &mut inbox, &mut jobs).await;
-            let (begun, looping) =
-                (effects.now(), jobs.iter().filter(|job| matches!(job, Job::AcknowledgeAndTake(..))).count());
+
+            let begun = effects.now();
+            let looping = jobs.iter().filter(|job| matches!(job, Job::AcknowledgeAndTake(..))).count();
             loads += 1;
             if let Ok(handle) = self.shared.own.attached() {
                 self.group = place::group_since(handle, self.group, self.key.log);
             }
+
             let (result, is_needed) = match self.load(leader.take(), loads).await {
                 Ok(mut current) => {
                     let result = Box::pin(current.round(std::mem::take(&mut jobs))).await;
@@ -190,11 +197,13 @@ impl Task {
                     (Err(error), false)
                 }
             };
+
             awaited = Awaited::after_round(effects, begun, looping + inbox.len());
             let expiry = leader.as_ref().and_then(|leader| leader.state.next_expiry()).map(Deadline);
             next = expiry
                 .into_iter()
                 .fold(effects.after(if result.is_ok() { TICK } else { PAUSE }), Deadline::min);
+
             if !is_needed {
                 // Under the lock, so that no job arrives in between.
                 let mut running = self.shared.table.running.lock();
@@ -217,7 +226,8 @@ impl Task {
 
     /// Returns `known` with the current settings, or a new pending state with this `number` if the queue has changed otherwise.
     async fn load(&self, known: Option<QueueLeader>, number: u64) -> Result<QueueLeader, BrokerError> {
-        let (Self { key, group, .. }, queues) = (self, self.shared.own());
+        let Self { key, group, .. } = self;
+        let queues = self.shared.own();
         let handle = queues.context.open()?;
         let term = serving_term(handle, *group)?;
         let tenant = tenant_of(&handle.catalogue(), *key);
@@ -228,6 +238,7 @@ impl Task {
                 Space::of(stored, tenant, queues, self.shared.own.limits().unfinished_records),
             )
         });
+
         let known = known
             .filter(|known| known.task.group == *group)
             .filter(|known| known.term == term && known.state.queue.revision == revision.unwrap_or_default());
@@ -238,10 +249,12 @@ impl Task {
         {
             return Err(self.not_ready());
         }
+
         let catalogue = handle.catalogue();
         place::group_of(&catalogue, key.log)?;
         // The workers of the source have these jobs, and only the mirror moves the queue.
         place::check_not_mirrored(&catalogue, key.log.generation)?;
+
         let found = catalogue.share_groups().owner(key.queue).zip(catalogue.channel_of(key.log.generation));
         let ((name, share_group), channel) = found.ok_or_else(|| self.not_ready())?;
         let settings = ShareSettings::of(&share_group.settings);
@@ -252,9 +265,12 @@ impl Task {
             Some(known) => known,
             None => self.begin_leading(handle, channel, name, settings.clone(), term, number)?,
         };
-        (leader.round, leader.removes_finished) = (number, catalogue.settings(channel).removes_finished());
+
+        leader.round = number;
+        leader.removes_finished = catalogue.settings(channel).removes_finished();
         leader.passed_to.take_if(|_| leader.state.settings.filter != settings.filter);
-        (leader.state.settings, leader.state.space) = (settings, space);
+        leader.state.settings = settings;
+        leader.state.space = space;
         Ok(leader)
     }
 
@@ -268,13 +284,16 @@ impl Task {
         term: Term,
         number: u64,
     ) -> Result<QueueLeader, BrokerError> {
-        let (key, now) = (&self.key, self.shared.own().queue_clocks(handle));
+        let key = &self.key;
+        let now = self.shared.own().queue_clocks(handle);
         let queue = self.stored(handle)?.read(|queues| queues.all().get(key).cloned());
         place::check_stays(handle, self.group, key.log)?;
+
         let mut first = channel.first_offset(key.log.partition);
         if seeded!(LaterLogAtEnd) {
             first = handle.reader(key.log).map_or(first, |reader| reader.end());
         }
+
         let mut queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
         queue.progress.tenant = tenant_of(&handle.catalogue(), *key);
         let sessions = self.shared.table.sessions.lock();
@@ -305,8 +324,8 @@ impl Task {
     /// Waits for a turn to read much of the log, from `start` on.
     async fn turn_to_scan(&self, start: Option<Offset>) -> Option<SemaphorePermit<'_>> {
         let reader = self.shared.own.attached().ok().and_then(|handle| handle.reader(self.key.log));
-        let (is_local, table) =
-            (reader.is_some_and(|reader| start >= Some(reader.start())), &self.shared.table);
+        let is_local = reader.is_some_and(|reader| start >= Some(reader.start()));
+        let table = &self.shared.table;
         if is_local { &table.searches } else { &table.archive_searches }.acquire().await.ok()
     }
 
@@ -346,11 +365,14 @@ impl QueueLeader {
     async fn round(&mut self, jobs: Vec<Job>) -> Result<(), BrokerError> {
         let shared = Arc::clone(&self.task.shared);
         let queues = shared.own();
-        let (handle, table) = (queues.context.attached()?, &queues.shared.table);
-        let (now, was_at_limit, mut answers) =
-            (queues.queue_clocks(handle), self.is_at_limit(), Answers::default());
+        let handle = queues.context.attached()?;
+        let table = &queues.shared.table;
+        let now = queues.queue_clocks(handle);
+        let was_at_limit = self.is_at_limit();
+        let mut answers = Answers::default();
         let delayed = self.state.queue.delayed();
         let before = std::mem::replace(&mut self.delayed, delayed);
+
         self.state.delays.capacity =
             table.share_cache(queues.context.limits().delayed_cached, before, delayed).max(CACHED_MIN);
         let was_searching = self.state.delays.is_searching();
@@ -360,6 +382,7 @@ impl QueueLeader {
             let has_dead = self.state.queue.counts().dead > 0;
             self.letter_error = has_dead.then(|| "the disks are too full for any dead letter".to_owned());
         }
+
         Box::pin(self.decide_all(jobs, handle, now, &mut answers)).await;
         self.pages.end_round(&table.pages);
         if now.clock >= self.asked_at.saturating_add(TICK) {
@@ -368,6 +391,7 @@ impl QueueLeader {
         if seeded!(ConfirmBeforeCommit) || seeded!(DeliverBeforeCommit) {
             answer_early(&mut answers);
         }
+
         let must_write = !answers.done.is_empty() || !answers.settled.is_empty();
         let (stored, wake) = match self.store(handle, must_write, now).await {
             Ok(wake) => (Ok(()), wake),
@@ -379,28 +403,33 @@ impl QueueLeader {
             .for_each(|(holder, acquired)| self.task.hand_back(holder, &acquired));
         stored?;
         self.state.extend_new_locks(now, queues.queue_clocks(handle));
+
         let has_searched = was_searching && !self.state.delays.is_searching();
         if self.state.queue.progress.wake < wake || was_at_limit && !self.is_at_limit() || has_searched {
             table.wake(&self.share_group);
         }
+
         self.begin_search(now);
         self.begin_read_ahead(now);
         if !is_exhausted {
             self.begin_letters(handle);
         }
+
         self.begin_copies(now);
         self.begin_check(handle, now);
         let of_letters = self.letter_error.clone().map(|text| (StuckCause::DeadLetters, text));
         let of_reads = self.read_error.as_ref().or(self.checks.error.as_ref());
         let last_error = of_letters.or_else(|| Some((StuckCause::Unreadable, of_reads?.clone())));
         table.running.lock().entry(self.task.key).and_modify(|running| {
-            (running.last_error, running.unclaimed) = (last_error, self.checks.unclaimed);
+            running.last_error = last_error;
+            running.unclaimed = self.checks.unclaimed;
         });
         Ok(())
     }
 
     fn removals(&self, handle: &NodeHandle) -> Removals {
-        let (log, removes_finished) = (self.task.key.log, self.removes_finished);
+        let log = self.task.key.log;
+        let removes_finished = self.removes_finished;
         let goal = handle.compaction_goal(log).unwrap_or_default();
         Removals { start: handle.log_start(log).unwrap_or_default(), goal, removes_finished }
     }
@@ -419,6 +448,7 @@ impl QueueLeader {
                 self.decide(job, now, answers).await;
             }
         }
+
         self.state.expire(now);
         self.state.delays.prune(&mut self.state.queue, self.state.removals.start);
         for job in asks {
@@ -430,7 +460,8 @@ impl QueueLeader {
         match job {
             Job::Take(_, to) if to.is_closed() => {}
             Job::Take(ask, to) => {
-                (self.asked_at, self.passed_to) = (now.clock, None);
+                self.asked_at = now.clock;
+                self.passed_to = None;
                 let filtered = self.state.queue.progress.filtered;
                 answers.taken.push((ask.holder, self.take(ask, now).await, to));
                 // A long stretch of skipped records must not look like a missing worker.
@@ -492,6 +523,7 @@ impl QueueLeader {
         if awaits_letters && self.letter_error.is_none() {
             return Err(not_ready!("a record whose dead letter is being written"));
         }
+
         let settled = self.state.settle(offsets, &compacted, action, |(log, offset)| {
             starts.get(&log).is_none_or(|start| offset >= *start)
         });
@@ -511,7 +543,8 @@ impl QueueLeader {
         let Some(change) = self.state.change(must_write, now) else {
             return Ok(self.state.queue.progress.wake);
         };
-        let (Task { key, group, .. }, queues) = (&self.task, self.task.shared.own());
+        let Task { key, group, .. } = &self.task;
+        let queues = self.task.shared.own();
         let command = Command::Queues(QueueCommand::Change { key: *key, change: Box::new(change) });
         let revision = match handle.submit(*group, command, queues.context.limits().request).await? {
             Outcome::QueuesChanged { revision } => revision,
@@ -525,12 +558,15 @@ impl QueueLeader {
                 return Err(BrokerError::of_outcome(key.log, &outcome));
             }
         };
+
         let before = self.state.applied(revision);
-        let (after, counts) = (self.state.queue.progress, queues.context.counts());
+        let after = self.state.queue.progress;
+        let counts = queues.context.counts();
         counts.queue_given_up.inc_by(after.given_up - before.given_up);
         if let records @ 1.. = after.removed.saturating_sub(before.removed) {
             counts.queue_removed.inc_by(records);
-            let (log, group) = (handle.describe_log(key.log), quoted(&self.share_group));
+            let log = handle.describe_log(key.log);
+            let group = quoted(&self.share_group);
             let text = format!("{log} has lost {records} records that share group {group} had not finished");
             tracing::warn!("{text}");
             if queues.shared.table.is_removal_event_due(key.queue, now.clock) {
@@ -549,6 +585,7 @@ impl QueueLeader {
                 RecordLookup::Later | RecordLookup::Spent => return Err(self.task.not_ready()),
             }
         }
+
         self.state.acknowledge(&job.ranges, job.report.as_deref(), now);
         Ok(())
     }
@@ -556,12 +593,15 @@ impl QueueLeader {
     /// Locks records. A record that cannot be read is an error only if there is no other.
     async fn take(&mut self, ask: Ask, now: Now) -> Result<AcquiredRecords, BrokerError> {
         let shared = Arc::clone(&self.task.shared);
-        let (queues, mut packing, mut failed) = (shared.own(), Packing::new(ask), None);
+        let queues = shared.own();
+        let mut packing = Packing::new(ask);
+        let mut failed = None;
         let reader =
             queues.context.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
         let end = reader.seeing(visible_to(self.state.settings.isolation)).end();
         let knows_keys = self.read_keys().await.unwrap_or_else(|error| failed.replace(error).is_some());
         let start = queues.context.attached()?.log_start(self.task.key.log);
+
         while knows_keys
             && !packing.is_full()
             && let Some(source) = self.state.source(now, end, packing.takes_retries())
@@ -571,6 +611,7 @@ impl QueueLeader {
             {
                 self.pages.put(offset, batch);
             }
+
             let (offset, access) = match source {
                 Source::Waiting((_, offset)) => (offset, Access::Single),
                 Source::Next(offset) => (offset, Access::Sequential),
@@ -585,6 +626,7 @@ impl QueueLeader {
                 .and_then(|record| record.copy)
                 .filter(|_| matches!(found, RecordLookup::Nothing(_)));
             let found = copy.map_or(found, |letter| self.copies.find(offset, letter));
+
             match (found, source) {
                 (RecordLookup::Record(record, _), _) if !self.state.offer(source, record, now) => {}
                 (RecordLookup::Record(record, batch), _)
@@ -605,6 +647,7 @@ impl QueueLeader {
                 (RecordLookup::Later | RecordLookup::Spent, _) => break,
             }
         }
+
         if failed.is_some() || !packing.is_empty() {
             self.read_error = failed.as_ref().map(|error| format!("cannot read a record: {error}"));
         }
@@ -626,7 +669,8 @@ impl QueueLeader {
 
     /// Runs `work` beside the rounds of this pending state, and passes its result on as a job. After a failure, it pauses first.
     fn spawn(&self, work: impl Future<Output = Job> + Send + 'static) {
-        let (inbox, effects) = (self.task.inbox.clone(), self.task.shared.own.effects().clone());
+        let inbox = self.task.inbox.clone();
+        let effects = self.task.shared.own.effects().clone();
         let mut alive = self.alive.subscribe();
         self.task.shared.own.effects().executor.spawn(Box::pin(async move {
             let job = tokio::select! {
@@ -646,7 +690,9 @@ impl QueueLeader {
 
     fn begin_search(&mut self, now: Now) {
         let Some(search) = self.state.delays.begin_search(&self.state.queue, now.wall) else { return };
-        let (task, number, settings) = (self.task.clone(), self.number, self.state.settings.clone());
+        let task = self.task.clone();
+        let number = self.number;
+        let settings = self.state.settings.clone();
         let filters = self.state.queue.filters.clone();
         self.spawn(async move {
             Job::Searched(number, Box::pin(read_spans(&task, &settings, &filters, search)).await)
@@ -657,7 +703,9 @@ impl QueueLeader {
         let cached_max = self.task.shared.own.limits().delayed_cached.max(CACHED_MIN);
         let bytes_max = AHEAD_BYTES_MAX / cached_max * self.state.delays.capacity;
         let Some(mut pass) = self.ahead.begin(&self.state.delays, now.wall, bytes_max) else { return };
-        let (task, number, isolation) = (self.task.clone(), self.number, self.state.settings.isolation);
+        let task = self.task.clone();
+        let number = self.number;
+        let isolation = self.state.settings.isolation;
         self.spawn(async move {
             let _turn = task.turn_to_scan(pass.start()).await;
             Box::pin(pass.read(task.shared.own(), task.key.log, isolation)).await;
@@ -670,7 +718,8 @@ impl QueueLeader {
         else {
             return;
         };
-        let (Task { shared, key, .. }, number) = (self.task.clone(), self.number);
+        let Task { shared, key, .. } = self.task.clone();
+        let number = self.number;
         let tenant = self.state.queue.progress.tenant;
         self.spawn(async move {
             Job::Copied(number, Box::pin(copies::read(shared.own(), key.log, tenant, wanted)).await)
@@ -685,12 +734,14 @@ impl QueueLeader {
         if self.letters_round.is_some() || queue.counts().dead == 0 {
             return;
         }
+
         let dead = |offset: &Offset| {
             let record = queue.records().get(offset)?;
             let RecordState::Dead(failure) = record.state else { return None };
             let report = queue.reports.get(offset).cloned();
             Some((Dead { offset: *offset, deliveries: record.deliveries, failure, report }, record.copy))
         };
+
         let oldest = queue.records().iter().find(|(_, record)| matches!(record.state, RecordState::Dead(_)));
         let is_awaited = self.removes_finished
             && oldest.is_some_and(|(offset, _)| handle.is_awaited_by_full_disks(self.task.key.log, *offset));
@@ -712,6 +763,7 @@ impl QueueLeader {
                         .take(LETTERS_MAX)
                         .collect()
                 };
+
                 let some = Some::<Vec<_>>(some(from))
                     .filter(|found| !found.is_empty())
                     .unwrap_or_else(|| some(Offset::ZERO));
@@ -719,9 +771,12 @@ impl QueueLeader {
                 some
             }
         };
-        let (Task { shared, key, .. }, number, outbox) =
-            (self.task.clone(), self.round, queue.outbox.clone());
+
+        let Task { shared, key, .. } = self.task.clone();
+        let number = self.round;
+        let outbox = queue.outbox.clone();
         self.letters_round = Some(number);
+
         let is_awaited = is_awaited || is_blocking;
         self.spawn(async move {
             Job::DeadLettersWritten(
@@ -732,13 +787,15 @@ impl QueueLeader {
     }
 
     fn end_letters(&mut self, result: Result<Step, String>) {
-        let (log, group) = (self.task.key.log, &self.share_group);
+        let log = self.task.key.log;
+        let group = &self.share_group;
         let last_error = result.as_ref().err().cloned();
         if let (None, Some(reason)) =
             (std::mem::replace(&mut self.letter_error, last_error), &self.letter_error)
         {
             tracing::warn!(%log, group, "dead letters wait: {reason}");
         }
+
         self.letters_round = None;
         let Ok(Step { finished, outbox }) = result else { return };
         finished.iter().for_each(|&(offset, letter, has_copy)| self.state.give_up(offset, letter, has_copy));
@@ -759,7 +816,8 @@ async fn read_spans(
     filters: &FilterHistory,
     mut search: Search,
 ) -> Result<Box<Search>, BrokerError> {
-    let (queues, log) = (task.shared.own(), task.key.log);
+    let queues = task.shared.own();
+    let log = task.key.log;
     let _turn = task.turn_to_scan(search.start()).await;
     while let Some((mut from, end)) = search.next_span() {
         while from < end {
@@ -767,6 +825,7 @@ async fn read_spans(
             if page.next <= from {
                 return Err(not_ready!("offset {from} of log {log}"));
             }
+
             let records = page.records.iter().map(|(record, _)| record).filter(|record| record.offset < end);
             records
                 .filter(|record| !filters.has_skipped(record))

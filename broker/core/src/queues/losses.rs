@@ -88,7 +88,9 @@ impl WorkQueues<'_> {
             jobs: backlogs.iter().map(|backlog| backlog.jobs).fold(0, u64::saturating_add),
             ..Losses::default()
         };
-        let (mut on_nodes, mut archived) = (Range::default(), Range::default());
+
+        let mut on_nodes = Range::default();
+        let mut archived = Range::default();
         if catalogue.channel_of(cut.log.generation)?.settings.delays() {
             let needed =
                 backlogs.iter().map(|backlog| backlog.start).min().unwrap_or_default().max(cut.start);
@@ -96,6 +98,7 @@ impl WorkQueues<'_> {
             on_nodes = needed.max(cut.local_start)..end;
             archived = needed..end.min(cut.local_start);
         }
+
         for unread in [&mut on_nodes, &mut archived] {
             // Each page has at least one offset.
             while unread.start < unread.end {
@@ -107,6 +110,7 @@ impl WorkQueues<'_> {
                 unread.start = next;
             }
         }
+
         if cut.in_archive.is_some() {
             let start = if archived.is_empty() { cut.first_kept } else { archived.start.min(cut.first_kept) };
             archived = start..cut.local_start;
@@ -118,11 +122,13 @@ impl WorkQueues<'_> {
     /// Moves the cut beyond the archived records that the limits no longer keep. Changes nothing if the archive does not answer.
     async fn cut_in_archive(self, cut: &mut Cut, deadline: Deadline) {
         let Some(limits) = cut.in_archive else { return };
-        let (log, offsets) = (cut.log, cut.first_kept..cut.local_start);
+        let log = cut.log;
+        let offsets = cut.first_kept..cut.local_start;
         let question =
             move |archive: ArchiveReader| async move { limits.first_kept(&archive, log, offsets).await };
         if let Ok(first_kept) = self.records().ask_archive(&cut.reader, deadline, question).await {
-            (cut.first_kept, cut.in_archive) = (first_kept, None);
+            cut.first_kept = first_kept;
+            cut.in_archive = None;
         }
     }
 
@@ -140,6 +146,7 @@ impl WorkQueues<'_> {
         let now = handle.append_time();
         let mut losses = Losses::default();
         let mut kept = Vec::new();
+
         for (record, _) in page.records.iter().filter(|(record, _)| offsets.contains(&record.offset)) {
             let Some(time) = record.deliver_at else { continue };
             let due = (time, record.offset);
@@ -150,8 +157,10 @@ impl WorkQueues<'_> {
                 kept.push(due);
             }
         }
+
         if let Some((age_ms, &(_, first))) = cut.limits.age_ms.zip(kept.first()) {
-            let (log, reader) = (cut.log, cut.reader.clone());
+            let log = cut.log;
+            let reader = cut.reader.clone();
             losses.delayed += if first < cut.local_start {
                 let question = move |archive| segment_ended(archive, log, first);
                 let ended = self.records().ask_archive(&cut.reader, deadline, question).await.ok()??;
@@ -202,6 +211,7 @@ fn expiring_early(reader: &LogReader, records: &[Due], age_ms: u64) -> Option<u6
         let appended = reader.append_time_from(offset).ok()??;
         Some(TimestampMs(appended.get().saturating_add_unsigned(age_ms)))
     };
+
     // Append times never fall, so these two decide most records without a read.
     let mut earliest = expiry(records.first()?.1)?;
     let latest = expiry(records.last()?.1)?;

@@ -88,6 +88,7 @@ impl Members {
             leading.get(group).filter(|(known, _)| known == term).map_or(now, |(_, since)| *since)
         };
         *leading = led.iter().map(|(group, term)| (*group, (*term, since(group, term)))).collect();
+
         let catalogue = handle.catalogue();
         self.groups.lock().retain(|name, members| {
             members.retain(|_, member| now < member.heard.saturating_add(session));
@@ -115,13 +116,15 @@ impl WorkQueues<'_> {
     /// The members of a group that this node coordinates. Fails for a few seconds after it has taken over.
     pub(super) fn members(self, name: &str) -> Result<Vec<ListedMember>, BrokerError> {
         let (group, term) = self.coordinate(Operation::Describe, name)?;
-        let (all, now) = (&self.shared.members, self.context.effects().now());
+        let all = &self.shared.members;
+        let now = self.context.effects().now();
         let since = all.leading.lock().get(&group).copied();
         if self.context.is_cut_off()
             || !since.is_some_and(|(known, since)| known == term && now >= since.saturating_add(KNOWN_AFTER))
         {
             return Err(not_ready!("the list of members, which a new coordinator collects,"));
         }
+
         let describe = |(id, member): (&String, &Member)| {
             let described = DescribedShareMember {
                 member_id: id.clone(),
@@ -164,7 +167,8 @@ impl WorkQueues<'_> {
         name: &str,
         bytes_left: &mut usize,
     ) -> Result<Vec<DescribedShareMember>, BrokerError> {
-        let (members, catalogue) = (self.members(name)?, self.context.attached()?.catalogue());
+        let members = self.members(name)?;
+        let catalogue = self.context.attached()?.catalogue();
         let mut spend = |bytes: usize| {
             *bytes_left = bytes_left.saturating_sub(bytes);
             let reason = "the partitions of all members do not fit into one answer: describe fewer groups at once, or use \
@@ -173,6 +177,7 @@ impl WorkQueues<'_> {
                 .then_some(())
                 .ok_or_else(|| BrokerError::InvalidRequest { reason: reason.to_owned() })
         };
+
         let assign = |(mut member, names): ListedMember| {
             for name in names.iter().filter(|name| self.may_see_channel(name)) {
                 spend(TOPIC_BYTES + 2 * name.len())?;
@@ -181,7 +186,8 @@ impl WorkQueues<'_> {
             for channel in channels(&catalogue, &member.subscribed_topic_names) {
                 let partitions = numbers(channel.partitions());
                 spend(size_of_val(partitions.as_slice()))?;
-                let (topic_id, topic_name) = (channel.uuid, channel.name.clone());
+                let topic_id = channel.uuid;
+                let topic_name = channel.name.clone();
                 member.assignment.topic_partitions.push(NamedTopicPartitions {
                     topic_id,
                     topic_name,
@@ -212,6 +218,7 @@ impl WorkQueues<'_> {
             rack_id,
             subscribed_topic_names: named,
         } = request;
+
         self.coordinate(Operation::Read, &name)?;
         let all = &self.shared.members;
         let mut response = ShareGroupHeartbeatResponse {
@@ -223,6 +230,7 @@ impl WorkQueues<'_> {
             all.groups.lock().get_mut(&name).map(|members| members.remove(&id));
             return Ok(Some(response));
         }
+
         if !(1..=TEXT_BYTES_MAX).contains(&id.len())
             || epoch < 0
             || named.as_ref().is_some_and(|names| names.len() > GROUP_SUBSCRIPTIONS_MAX)
@@ -231,18 +239,21 @@ impl WorkQueues<'_> {
                 "a member has an id of 1 to {TEXT_BYTES_MAX} bytes, and at most {GROUP_SUBSCRIPTIONS_MAX} topics"
             ));
         }
+
         let is_full = named.is_some();
         let named = named.map(|names| {
             Arc::new(names.into_iter().filter(|name| Channels::is_channel_name(name)).collect())
         });
         let known = || all.groups.lock().get(&name)?.get(&id).map(|member| Arc::clone(&member.names));
         let Some(names): Option<Arc<BTreeSet<String>>> = named.or_else(known) else { return Ok(None) };
+
         for channel in names.iter() {
             self.context.check_channel(Operation::Read, channel)?;
             if active(&self.context.open()?.catalogue(), &name, channel).is_none() {
                 self.subscribe(&name, channel, Vec::new()).await?;
             }
         }
+
         let catalogue = self.context.open()?.catalogue();
         let assigned: Vec<_> =
             channels(&catalogue, names.iter()).map(|channel| (channel.uuid, channel.partitions())).collect();
@@ -260,6 +271,7 @@ impl WorkQueues<'_> {
             heard: self.context.effects().now(),
             share: all.budget.share(self.context.limited_client()),
         };
+
         response.member_epoch = self.store(name, id, member)?;
         response.heartbeat_interval_ms = HEARTBEAT_MS;
         response.assignment = (is_full || response.member_epoch != epoch).then_some(assignment);
@@ -274,12 +286,15 @@ impl WorkQueues<'_> {
             Some(known) => (known.epoch.max(member.epoch), known.assigned == member.assigned, known.rack),
             None => (member.epoch, false, None),
         };
-        (member.epoch, member.rack) = (epoch.saturating_add((!is_same).into()), member.rack.or(rack));
+        member.epoch = epoch.saturating_add((!is_same).into());
+        member.rack = member.rack.or(rack);
+
         let texts = [&group, &id, &member.client_id, &member.client_host]
             .into_iter()
             .chain(&member.rack)
             .chain(&*member.names);
         let bytes = MEMBER_BYTES + TOPIC_BYTES * member.names.len() + texts.map(String::len).sum::<usize>();
+
         if members.len() >= self.context.limits().groups.members_max
             || member.share.resize(wide(bytes)).is_err()
         {

@@ -133,8 +133,10 @@ impl Packing {
             (batch.clone(), BTreeMap::new())
         });
         records.insert(record.offset, (record.bytes.clone(), locked.deliveries));
-        (self.records, self.bytes) = (self.records + 1, self.bytes + record.bytes.len());
+        self.records = self.records + 1;
+        self.bytes = self.bytes + record.bytes.len();
         self.ask.records_max = self.ask.records_max.min(locked.batch_max.map_or(usize::MAX, usize::from));
+
         let jobs_max = locked.batch_max.filter(|_| locked.is_suspect);
         self.acquired.jobs_max = self.acquired.jobs_max.into_iter().chain(jobs_max).min();
     }

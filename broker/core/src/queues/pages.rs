@@ -114,13 +114,18 @@ impl Pages {
             if slot.spent >= ROUND_BYTES || slot.until.is_some_and(|until| effects.has_passed(until)) {
                 return Ok(RecordLookup::Spent);
             }
+
             slot.until.get_or_insert_with(|| effects.after(ROUND_TIME));
             let is_archived =
                 queues.context.attached()?.reader(self.log).is_some_and(|reader| offset < reader.start());
             if is_archived && self.is_archive_slow {
                 return Ok(RecordLookup::Later);
             }
-            (slot.page, slot.kept, slot.spent) = (None, None, slot.spent + READ_BYTES_MIN);
+
+            slot.page = None;
+            slot.kept = None;
+            slot.spent = slot.spent + READ_BYTES_MIN;
+
             let reading = Box::pin(queues.read_page(self.log, self.isolation, offset, access));
             let read =
                 if is_archived { effects.timeout(ARCHIVE_WAIT, reading).await } else { Ok(reading.await) };
@@ -164,7 +169,8 @@ impl Pages {
             let bytes = slot.page.as_ref().and_then(|page| u32::try_from(page.bytes).ok());
             slot.kept = slot.kept.take().or_else(|| Arc::clone(budget).try_acquire_many_owned(bytes?).ok());
             slot.page = slot.page.take().filter(|_| slot.kept.is_some());
-            (slot.spent, slot.until) = (0, None);
+            slot.spent = 0;
+            slot.until = None;
         }
     }
 }
@@ -189,12 +195,14 @@ impl Page {
         let (bytes_max, records_max) = access.size();
         // The batches share one buffer.
         self.bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
+
         let mut decompressed = 0;
         'batches: for batch in batches {
             if decompressed > 2 * bytes_max {
                 self.next = batch.base_offset().unwrap_or(self.from);
                 break;
             }
+
             let records = EncodedRecords::of(&batch, self.from).map_err(|error| error.to_string())?;
             decompressed += if batch.codec() == Codec::None { 0 } else { records.bytes() };
             self.batches.push(batch);
@@ -207,6 +215,7 @@ impl Page {
                 self.records.push((record, self.batches.len() - 1));
             }
         }
+
         self.bytes +=
             decompressed + size_of_val(self.records.as_slice()) + size_of_val(self.batches.as_slice());
         Ok(self)
@@ -234,6 +243,7 @@ impl WorkQueues<'_> {
             Some(Err(error)) => return Err(error),
             None => return Ok(Page::empty(from, from)),
         };
+
         let failed = |reason: String| BrokerError::ReadFailed { log, reason };
         let parsed = fetched.batches.into_iter().map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP));
         let batches = parsed.collect::<Result<Vec<_>, _>>().map_err(|error| failed(error.to_string()))?;
@@ -241,6 +251,7 @@ impl WorkQueues<'_> {
         if batches.iter().all(|batch| batch.codec() == Codec::None) {
             return page.decode(batches, access).map_err(failed);
         }
+
         let Some(turn) = self.context.turn(self.records().batch_checks(), self.context.deadline()).await
         else {
             return Ok(Page::empty(from, from));

@@ -136,6 +136,7 @@ impl PendingState {
         let records = queue.records().clone();
         let mut keys = settings.orders_by_key.then(Keys::default);
         keys.iter_mut().for_each(|keys| keys.unread.extend(records.keys()));
+
         let mut state = Self {
             delays: Delays::of(&queue, 0),
             stored: queue.progress,
@@ -154,6 +155,7 @@ impl PendingState {
             waiting: BTreeSet::new(),
             retries: BTreeSet::new(),
         };
+
         for (offset, record) in records {
             match record.state {
                 RecordState::Locked(holder) if exists(holder) || state.keys.is_some() => {
@@ -180,6 +182,7 @@ impl PendingState {
         {
             self.index(batch_max.is_some()).remove(&(due, offset));
         }
+
         let to_try = match record {
             Some(_) => Some(offset),
             None => self.keys.as_mut().and_then(|keys| keys.finish(offset)),
@@ -221,9 +224,11 @@ impl PendingState {
         if self.queue.progress.removed > self.stored.removed {
             self.queue.progress.removed_at = Some(now.wall);
         }
+
         let firsts = self.waiting.first().into_iter().chain(self.retries.first());
         self.queue.progress.wake =
             firsts.map(|(due, _)| *due).fold(NEVER, TimestampMs::min).min(self.delays.wake(&self.queue));
+
         let mut records: Vec<(Range<Offset>, Option<Unfinished>)> = Vec::new();
         let mut reports = BTreeMap::new();
         for offset in std::mem::take(&mut self.touched) {
@@ -234,14 +239,17 @@ impl PendingState {
                 _ => records.push((offset..offset.plus(1), record)),
             }
         }
+
         let spans = std::mem::take(&mut self.delays.touched).into_iter();
         let spans: BTreeMap<_, _> =
             spans.map(|start| (start, self.queue.spans.get(&start).copied())).collect();
         let letters = std::mem::take(&mut self.touched_letters).into_iter();
         let dead_letters: BTreeMap<_, _> =
             letters.map(|offset| (offset, self.queue.dead_letters.get(&offset).copied())).collect();
-        let (Queue { revision, progress, .. }, outbox) = (&self.queue, self.new_outbox.take());
+        let Queue { revision, progress, .. } = &self.queue;
+        let outbox = self.new_outbox.take();
         let filters = (self.queue.filters != self.stored_filters).then(|| self.queue.filters.clone());
+
         filters.iter().for_each(|new| self.stored_filters.clone_from(new));
         let is_same = records.is_empty()
             && spans.is_empty()
@@ -249,6 +257,7 @@ impl PendingState {
             && outbox.is_none()
             && filters.is_none()
             && *progress == self.stored;
+
         (must_write || !is_same).then_some(QueueChange {
             revision: *revision,
             progress: *progress,
@@ -288,6 +297,7 @@ impl PendingState {
                     _ => return Err(offset),
                 }
             }
+
             // An operator may still retry a dead letter, so its accept must not be confirmed.
             let given_up = self.queue.dead_letters.range(first..=last).next();
             if let Some((&offset, _)) = given_up.filter(|_| kind == AcknowledgeType::Accept) {
@@ -299,6 +309,7 @@ impl PendingState {
             } else if kind == AcknowledgeType::Renew {
                 return Err(first);
             }
+
             for (start, span) in
                 self.queue.spans.range(..=last).rev().take_while(|(_, span)| span.end > first)
             {
@@ -331,6 +342,7 @@ impl PendingState {
                 AcknowledgeType::Renew => self.start_lock(offset, now),
                 AcknowledgeType::Return => self.hand_back(offset, record),
             }
+
             let has_space = self.space.free >= REPORT_WEIGHT && self.queue.reports.len() < REPORTS_MAX;
             if let Some(report) = report.filter(|_| has_space && self.awaits_letter(offset)) {
                 self.space.free -= REPORT_WEIGHT;
@@ -357,7 +369,8 @@ impl PendingState {
         delay_ms: Option<u32>,
         now: Now,
     ) {
-        let (failures, max) = (record.failures.saturating_add(1), self.settings.failures_max);
+        let failures = record.failures.saturating_add(1);
+        let max = self.settings.failures_max;
         let is_silent = matches!(failure, Failure::Expired | Failure::SessionEnded);
         let may_be_innocent = record.batch_max != Some(1) || is_silent && !record.is_suspect && max > 1;
         let state = if failure == Failure::Rejected || failures >= max && !may_be_innocent {
@@ -434,6 +447,7 @@ impl PendingState {
         if !fits_entry || self.queue.counts().locked >= self.settings.locks_max {
             return None;
         }
+
         let retry = takes_retries.then(|| self.first_due(true, now)).flatten();
         if let Some(due) = retry.or_else(|| self.first_due(false, now)) {
             return Some(Source::Waiting(due));
@@ -445,6 +459,7 @@ impl PendingState {
             self.set(offset, Some(NEW));
             return Some(Source::Waiting((TimestampMs::ZERO, offset)));
         }
+
         let next = self.queue.progress.next;
         (next < end && self.queue.can_apply(self.settings.filter.as_ref())).then_some(Source::Next(next))
     }
@@ -476,6 +491,7 @@ impl PendingState {
         if is_new && self.queue.apply_filter(self.settings.filter.as_ref(), record) {
             return false;
         }
+
         let delayed = deliver_at.filter(|_| is_new && self.is_delayed(record));
         let delayed = delayed.filter(|time| !seeded!(SkipByClock) || !now.has_reached(*time));
         if let Some(time) = delayed {
@@ -483,6 +499,7 @@ impl PendingState {
             self.queue.progress.next = offset.plus(1);
             return false;
         }
+
         // The mark is in the future if the time was put back. No span can hold a record below it.
         let early = deliver_at.filter(|time| is_new && self.has_delays && !now.has_reached(*time));
         let early = early.filter(|_| !seeded!(FollowClockJump));
@@ -496,6 +513,7 @@ impl PendingState {
             self.keys.iter_mut().filter(|_| !is_new).for_each(|keys| _ = keys.note(offset, key_hash));
             return true;
         }
+
         let due = self.admit(source, record);
         self.waiting.remove(&due);
         self.retries.remove(&due);
@@ -515,32 +533,39 @@ impl PendingState {
 
     /// Locks a record that [`PendingState::offer`] has allowed. Returns its new state.
     pub(super) fn lock(&mut self, record: &EncodedRecord, holder: Holder, now: Now) -> Unfinished {
-        let (offset, before) = (record.offset, self.record(record.offset).unwrap_or(NEW));
+        let offset = record.offset;
+        let before = self.record(record.offset).unwrap_or(NEW);
         let locked = Unfinished {
             state: RecordState::Locked(holder),
             deliveries: before.deliveries.saturating_add(1),
             batch_max: self.batch_max(offset),
             ..before
         };
+
         self.keys.iter_mut().for_each(|keys| _ = keys.note(offset, record.key_hash));
         self.set(offset, Some(locked));
         self.start_lock(offset, now);
+
         let progress = &mut self.queue.progress;
-        (progress.next, progress.delivered_at) = (progress.next.max(offset.plus(1)), now.wall);
+        progress.next = progress.next.max(offset.plus(1));
+        progress.delivered_at = now.wall;
         progress.is_used = true;
         locked
     }
 
     /// The log has no record from the offset of `source` up to `end`.
     pub(super) fn skip(&mut self, source: Source, end: Offset) {
-        let (goal, progress) = (self.removals.goal, &mut self.queue.progress);
+        let goal = self.removals.goal;
+        let progress = &mut self.queue.progress;
         if let Source::Waiting((_, offset)) = source {
             return self.lose(offset);
         }
+
         let gap = end.get().saturating_sub(progress.next.get());
         let lost = progress.lost_to(goal).get().saturating_sub(progress.next.get()).min(gap);
         let lost = if seeded!(SkipCompactedJobs) { 0 } else { lost };
-        (progress.removed, progress.skipped) = (progress.removed + lost, progress.skipped + gap - lost);
+        progress.removed = progress.removed + lost;
+        progress.skipped = progress.skipped + gap - lost;
         progress.next = progress.next.max(end);
     }
 
@@ -560,7 +585,8 @@ impl PendingState {
 
     /// Follows the log. Locked records may still be acknowledged, dead ones still get a letter, and copies remain.
     pub(super) fn follow_log(&mut self, removals: Removals) {
-        let (start, before) = (removals.start, std::mem::replace(&mut self.removals, removals).start);
+        let start = removals.start;
+        let before = std::mem::replace(&mut self.removals, removals).start;
         // A record that becomes a waiting one later is missed when it is due.
         let new = before.min(start)..start;
         let waiting = self.queue.records().range(new.clone());
@@ -571,13 +597,16 @@ impl PendingState {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|offset| self.lose(offset));
+
         let without_copy = self.queue.dead_letters.range(new).filter(|(_, dead)| !dead.has_copy);
         for offset in without_copy.map(|(offset, _)| *offset).collect::<Vec<_>>() {
             self.forget(offset);
         }
+
         let progress = &mut self.queue.progress;
         let (first, end) = progress.unseen;
         progress.unseen.0 = start.min(end).max(first);
+
         // The channel keeps records until its queues have finished them, and this one has never seen these.
         let unseen = if removals.removes_finished { progress.unseen.0.get() - first.get() } else { 0 }
             .min(progress.skipped);
@@ -602,12 +631,14 @@ impl PendingState {
         else {
             return;
         };
+
         // An earlier letter may have the only copy.
         let (letter, has_copy) = if has_copy || copy.is_none() { (letter, has_copy) } else { (copy, true) };
         self.set(offset, None);
         self.queue.progress.given_up += 1;
         self.queue.dead_letters.insert(offset, DeadLetter { deliveries, failure, letter, has_copy });
         self.touched_letters.insert(offset);
+
         if !has_copy && offset < self.removals.start {
             self.forget(offset);
         } else if let Some(&oldest) = self.queue.dead_letters.keys().next()
@@ -673,6 +704,7 @@ impl PendingState {
             .iter()
             .filter(|offset| action == DeadLetterAction::Retry && self.record(**offset).is_none())
             .count();
+
         if new > 0 && self.queue.records().len() + new > self.space.records_max
             || self.touched.len() + offsets.len() > UNFINISHED_MAX
         {
@@ -687,16 +719,19 @@ impl PendingState {
             // The target may have the batch with these sequence numbers.
             self.set_outbox(Outbox { producer: ProducerId::ZERO, offsets: Vec::new(), ..outbox });
         }
+
         let mut settled = Settled::default();
         for offset in offsets {
             let stored = self.queue.dead_letters.remove(&offset);
             self.touched_letters.insert(offset);
             self.queue.progress.given_up += u64::from(stored.is_none());
+
             let copy = stored.map_or_else(|| self.record(offset)?.copy, |dead| dead.copy());
             let copy = copy.filter(|letter| is_kept(*letter));
             let is_gone = action == DeadLetterAction::Retry
                 && (offset < self.removals.start || compacted.contains(&offset))
                 && copy.is_none();
+
             match action {
                 DeadLetterAction::Discard => self.finish(offset, |progress| &mut progress.discarded),
                 DeadLetterAction::Retry if is_gone => self.finish(offset, |progress| &mut progress.removed),
@@ -705,6 +740,7 @@ impl PendingState {
                     self.set(offset, Some(Unfinished { copy, ..NEW }));
                 }
             }
+
             if is_gone { &mut settled.gone } else { &mut settled.done }.push(offset);
             self.queue.progress.is_used = true;
         }
@@ -740,9 +776,11 @@ mod tests {
     #[test]
     fn a_record_below_a_mark_in_the_future_waits_for_its_time() {
         let at = |ms| Now { clock: Duration::ZERO, agreed: Some(TimestampMs(ms)), wall: TimestampMs(ms) };
-        let (offset, due) = (Offset(1), TimestampMs(500));
+        let offset = Offset(1);
+        let due = TimestampMs(500);
         let mut queue = Queue::at(offset, TimestampMs::ZERO);
         queue.progress.mark = (TimestampMs(9_000), Offset::ZERO);
+
         let mut state = PendingState::of(queue, ShareSettings::of(&BTreeMap::new()), true, at(100), |_| true);
         let record =
             EncodedRecord { offset, key_hash: None, deliver_at: Some(due), bytes: bytes::Bytes::new() };

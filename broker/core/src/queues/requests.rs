@@ -107,6 +107,7 @@ impl<'a> WorkQueues<'a> {
                 if ranges.iter().any(|range| range.kind != AcknowledgeType::Renew) {
                     worker.member().iter().for_each(|member| member.has_acknowledged(self));
                 }
+
                 let (to, answer) = oneshot::channel();
                 let job = Acknowledging { holder: worker.holder, ranges, report: None, to };
                 if let Some((_, earlier)) = pending.waiting.insert(key, (stored_by, job)) {
@@ -208,6 +209,7 @@ fn check_ranges(ranges: &[Acknowledgement]) -> Result<(), BrokerError> {
     {
         return Ok(());
     }
+
     Err(invalid_request!(
         "acknowledged ranges must not be empty or overlap, and have at most {QUEUE_RECORDS_PER_REQUEST_MAX} offsets"
     ))

@@ -168,6 +168,7 @@ pub(super) fn check(name: &str, value: Option<&str>) -> Result<(), BrokerError> 
     let is_allowed = |text: &str| {
         text.len() <= TEXT_BYTES_MAX && (row.take)(&mut ShareSettings::of(&BTreeMap::new()), text).is_some()
     };
+
     match value.filter(|text| !is_allowed(text)) {
         Some(text) => {
             Err(invalid_request!("setting `{name}` cannot be `{}`; allowed: {}", short(text), row.allowed))
@@ -185,6 +186,7 @@ pub(super) fn describe(stored: &BTreeMap<String, String>) -> Vec<SettingInfo> {
         can_change: true,
         is_enforced: place < HONOURED,
     };
+
     let mut all: Vec<_> = ROWS.iter().enumerate().map(info).collect();
     all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     all
@@ -233,7 +235,8 @@ fn iso_duration_ms(text: &str) -> Option<i64> {
         let mut ms = 0;
         for (unit, factor) in units {
             if let Some((count, after)) = rest.split_once(*unit) {
-                (ms, rest) = (ms + i64::from(count.parse::<u32>().ok()?) * factor, after);
+                ms = ms + i64::from(count.parse::<u32>().ok()?) * factor;
+                rest = after;
             }
         }
         rest.is_empty().then_some(ms)

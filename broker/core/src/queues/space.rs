@@ -23,13 +23,15 @@ pub(super) struct Space {
 impl Space {
     /// The space of `queue` among `all`. `alone` is its limit of unfinished records without the others.
     pub(super) fn of(queue: Option<&Queue>, tenant: Owner, all: &Queues, alone: usize) -> Self {
-        let (own, total) = (all.weight_of(tenant), all.weight());
+        let own = all.weight_of(tenant);
+        let total = all.weight();
         let limit = |has: usize, part: fn(Weight) -> usize| {
             (has + QUEUE_WEIGHT_MAX.saturating_sub(part(total - own)) / 2).saturating_sub(part(own))
         };
         let (records, dead) = queue.map_or((0, 0), |queue| (queue.records().len(), queue.dead_letters.len()));
         let by_crowd =
             if total.unfinished >= QUEUE_WEIGHT_MAX / 4 * 3 { CROWDED_MAX } else { UNFINISHED_MAX };
+
         Self {
             records_max: limit(records, |weight| weight.unfinished).min(by_crowd).min(alone),
             free: limit(0, |weight| weight.unfinished),

@@ -44,14 +44,16 @@ impl WorkQueues<'_> {
     ) -> Option<QueueState> {
         let settings = ShareSettings::of(&catalogue.share_groups().owner(key.queue)?.1.settings);
         let reader = handle.reader(key.log)?;
-        let (visible_end, end) = (reader.seeing(visible_to(settings.isolation)).end(), reader.end());
+        let visible_end = reader.seeing(visible_to(settings.isolation)).end();
+        let end = reader.end();
         let log_start = handle.log_start(key.log)?;
         let of_task = |running: &Running| (running.last_error.clone(), running.unclaimed);
         let (last_error, unclaimed) =
             self.shared.table.running.lock().get(&key).map(of_task).unwrap_or_default();
         let alone = self.context.limits().unfinished_records;
         let info = |queue: &Queue, all: &Queues| {
-            let (counts, progress) = (queue.counts(), queue.progress);
+            let counts = queue.counts();
+            let progress = queue.progress;
             let max = Space::of(Some(queue), tenant_of(catalogue, key), all, alone).records_max;
             let limit = reached_limit(queue, &settings, max, alone);
             let (cause, trouble) = last_error.clone().or(limit.map(|text| (StuckCause::Full, text))).unzip();
@@ -77,11 +79,14 @@ impl WorkQueues<'_> {
                 trouble,
                 letter_channels: Vec::new(),
             };
+
             let held_back = end.get().saturating_sub(visible_end.get()).min(info.ready);
             let holds_retention = handle.first_without_copy(catalogue, key, queue, log_start).is_some();
-            let (next, locks_max) = (progress.next, wide(settings.locks_max));
+            let next = progress.next;
+            let locks_max = wide(settings.locks_max);
             QueueState { info, cause, next, held_back, locks_max, holds_retention }
         };
+
         let first = || catalogue.first_ever(key.log).unwrap_or_default();
         handle.readers().read_queues(group, key.log, |queues| match queues.all().get(&key) {
             Some(queue) => info(queue, queues),
@@ -110,7 +115,8 @@ impl WorkQueues<'_> {
         else {
             return queues;
         };
-        let (handle, without) = (handle.clone(), queues.clone());
+        let handle = handle.clone();
+        let without = queues.clone();
         let reading = self.context.effects().blocking(async move {
             for queue in queues.iter_mut().filter(|queue| queue.unfinished() > 0) {
                 let reader = handle.reader(queue.log);

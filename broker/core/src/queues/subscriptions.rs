@@ -58,12 +58,14 @@ impl WorkQueues<'_> {
         if restored.is_some() {
             self.context.check_cluster(Operation::Alter)?;
         }
+
         self.coordinate(Operation::Read, group)?;
         self.context.check_channel(Operation::Read, channel)?;
         let before = self.current_catalogue().await?;
         if active(&before, group, channel).is_some() {
             return Ok(());
         }
+
         let mut checked = settings_of(&before, group);
         // A restore has `starts`, and its channel with delays may be newer than the subscription that it copies.
         checked.orders_by_key &= starts.is_empty();
@@ -71,12 +73,14 @@ impl WorkQueues<'_> {
         if !before.share_groups().has_subscribed(group) {
             self.check_no_consumers(group).await?;
         }
+
         let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before, channel)?);
         let own = self.context.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
         let tenant = restored.unwrap_or(own);
         let catalogue =
             self.change(group, ShareChange::Subscribe { channel: channel.to_owned(), tenant }).await?;
         drop(shares);
+
         let deleted = || not_ready!("share group {}, which was just deleted,", quoted(group));
         let queue = catalogue
             .share_groups()
@@ -84,7 +88,9 @@ impl WorkQueues<'_> {
             .and_then(|found| found.channels.get(channel))
             .ok_or_else(deleted)?
             .queue;
-        let (settings, starts) = (settings_of(&catalogue, group), BTreeMap::from_iter(starts));
+
+        let settings = settings_of(&catalogue, group);
+        let starts = BTreeMap::from_iter(starts);
         let removes =
             catalogue.channel(channel).is_some_and(|found| catalogue.settings(found).removes_finished());
         let position = match settings.start {
@@ -96,6 +102,7 @@ impl WorkQueues<'_> {
                 self.context.open()?.append_time().get().saturating_sub(ms).max(0),
             )),
         };
+
         let logs = place::live(&catalogue, channel).into_iter().flat_map(|found| found.logs());
         let logs = logs.filter(|(_, stored_by)| !catalogue.is_group_lost(*stored_by));
         let start = |log| {
@@ -132,8 +139,10 @@ impl WorkQueues<'_> {
 
     /// Checks that the client has a share for the group, if that is new. Keep the result until it is stored.
     pub(super) fn admit_group(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, BrokerError> {
-        let (all, budget) = (catalogue.share_groups(), &self.shared.table.groups);
-        let (amount, sizes) = (all.get(name).is_none().into(), all.iter().map(|(name, _)| (name, 1)));
+        let all = catalogue.share_groups();
+        let budget = &self.shared.table.groups;
+        let amount = all.get(name).is_none().into();
+        let sizes = all.iter().map(|(name, _)| (name, 1));
         let admitted = self.context.admit_stored(
             budget,
             Operation::Read,
@@ -156,7 +165,8 @@ impl WorkQueues<'_> {
             .share_groups()
             .iter()
             .map(|(name, group)| (name, group.channels.keys().map(|name| queues(name)).sum()));
-        let (budget, at_most) = (&self.shared.table.subscriptions, u64::from(u32::MAX));
+        let budget = &self.shared.table.subscriptions;
+        let at_most = u64::from(u32::MAX);
         self.context
             .admit_stored(
                 budget,
@@ -216,6 +226,7 @@ impl WorkQueues<'_> {
         let handle = self.context.open()?;
         self.context.check_leads(handle, stored_by)?;
         read_barrier(handle, stored_by, self.context.limits().request).await?;
+
         let catalogue = self.current_catalogue().await?;
         let only_checks = matches!(step, QueueStep::CheckReset(_));
         let (wanted, replaces) = match step {
@@ -238,9 +249,11 @@ impl WorkQueues<'_> {
                 (starts.into_iter().map(|(log, at)| (log, QueueStart::Offset(at))).collect(), true)
             }
         };
+
         if wanted.len() > LOGS_PER_ENTRY_MAX {
             return Err(invalid_request!("more than {LOGS_PER_ENTRY_MAX} logs"));
         }
+
         let mut starts = Vec::with_capacity(wanted.len());
         for (log, start) in wanted {
             if place::current_group(handle, &catalogue, log)? != stored_by {
@@ -249,6 +262,7 @@ impl WorkQueues<'_> {
                 }
                 return Err(invalid_request!("group {stored_by} does not have log {log}"));
             }
+
             let not_open = || not_ready!("log {log}");
             let first = handle.log_start(log).ok_or_else(not_open)?;
             let unseen = match start {
@@ -256,21 +270,27 @@ impl WorkQueues<'_> {
                 QueueStart::Offset(offset) => offset.max(first)..offset.max(first),
             };
             let goal = handle.compaction_goal(log).unwrap_or_default();
+
             if replaces {
-                let (key, intact_from) = (QueueKey { log, queue }, first.max(goal.keys));
+                let key = QueueKey { log, queue };
+                let intact_from = first.max(goal.keys);
                 let check = |old: &Queue| check_reset(old, log, unseen.end, intact_from);
                 let checked = handle
                     .readers()
                     .read_queues(stored_by, log, |queues| queues.all().get(&key).map_or(Ok(()), check));
                 checked.ok_or_else(not_open)??;
             }
+
             let reached = reached(&handle.reader(log).ok_or_else(not_open)?, goal);
             starts.push((log, Opening { unseen, goal_sum: goal_sum(reached) }));
         }
+
         if only_checks {
             return Ok(Answer::Done);
         }
-        let (owner, time) = (catalogue.share_groups().owner(queue), handle.append_time());
+
+        let owner = catalogue.share_groups().owner(queue);
+        let time = handle.append_time();
         let filter = owner.and_then(|(_, group)| ShareSettings::of(&group.settings).filter);
         let command = Command::Queues(QueueCommand::Open { queue, starts, replaces, time, filter });
         match handle.submit(stored_by, command, self.context.limits().request).await? {
@@ -283,21 +303,25 @@ impl WorkQueues<'_> {
     /// Returns `false`, and changes nothing, if a worker or an operator has used the queue.
     pub(super) async fn restore(self, group: &str, log: LogId, encoded: &[u8]) -> Result<bool, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        let (handle, catalogue) = (self.context.open()?, self.current_catalogue().await?);
+        let handle = self.context.open()?;
+        let catalogue = self.current_catalogue().await?;
         let QueueLocation { key, group: stored_by } = self.locate(group, log)?;
         let invalid = |error| invalid_request!("the queue cannot be decoded: {error}");
         let mut change = Box::new(QueueChange::from_bytes(encoded).map_err(invalid)?);
         let Progress { next, accepted, discarded, removed, skipped, filtered, given_up, .. } =
             change.progress;
+
         if accepted.max(discarded).max(removed).max(skipped).max(filtered) > next.get()
             || i64::try_from(given_up).is_err()
         {
             return Err(invalid_request!("the queue counts more records than it has reached"));
         }
+
         change.progress.tenant = tenant_of(&catalogue, key);
         for report in change.reports.values_mut() {
             *report = super::letters::reports::restored(handle, log, report.clone());
         }
+
         let command = Command::Queues(QueueCommand::Restore { key, change });
         match handle.submit(stored_by, command, self.context.limits().request).await? {
             Outcome::QueuesChanged { .. } => {
@@ -322,7 +346,8 @@ fn over_share(what: &str) -> BrokerError {
 
 /// The part of `goal` that this replica has carried out. The rest may still remove records that a new queue could deliver.
 fn reached(reader: &LogReader, goal: CompactionGoal) -> CompactionGoal {
-    let (done, start) = (reader.compacted(), reader.start());
+    let done = reader.compacted();
+    let start = reader.start();
     CompactionGoal {
         keys: goal.keys.min(done.keys.max(start)),
         tombstones: goal.tombstones.min(done.tombstones.max(start)),

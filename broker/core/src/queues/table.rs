@@ -153,9 +153,11 @@ impl QueueTable {
     /// records. One half is divided evenly, and the other by need.
     pub(super) fn share_cache(&self, total: usize, before: u64, now: u64) -> usize {
         let mut delayed = self.delayed.lock();
-        let (tasks, records) = (delayed.0 - u64::from(before > 0), delayed.1 - before);
+        let tasks = delayed.0 - u64::from(before > 0);
+        let records = delayed.1 - before;
         *delayed = (tasks + u64::from(now > 0), records + now);
-        let (half, own) = (wide(total / 2), now.max(1));
+        let half = wide(total / 2);
+        let own = now.max(1);
         usize::try_from(half / (tasks + 1) + half.saturating_mul(own) / (records + own)).unwrap_or(total)
     }
 }

@@ -152,11 +152,13 @@ impl WorkQueues<'_> {
             self.check_group(Operation::Read, group)?;
             let handle = self.context.open()?;
             let changes = self.changes(group, worker);
-            let (catalogue, now) = (handle.catalogue(), self.queue_clocks(handle));
-            let (settings, unfinished_max) =
-                (settings_of(&catalogue, group), self.context.limits().unfinished_records);
+            let catalogue = handle.catalogue();
+            let now = self.queue_clocks(handle);
+            let settings = settings_of(&catalogue, group);
+            let unfinished_max = self.context.limits().unfinished_records;
             let survey = Survey { handle, catalogue, settings, unfinished_max, now };
             let (mut looks, mut taken) = self.look_at(&survey, group, logs).await;
+
             asked.retain(|_, (_, until)| !effects.has_passed(*until));
             let is_new =
                 |look: &&Look| asked.get(&look.place.key.log).is_none_or(|(seen, _)| *seen != look.seen);
@@ -165,8 +167,10 @@ impl WorkQueues<'_> {
                 let first = usize::try_from(self.random_token()?).unwrap_or_default() % busy.len();
                 busy.rotate_left(first);
             }
+
             let company = survey.company(&looks, worker.holder, &pending);
-            let (mut is_idle, mut until) = (true, deadline);
+            let mut is_idle = true;
+            let mut until = deadline;
             match self.agree(worker, company, &mut busy, &mut pending).await {
                 Some((company, _turn)) if !busy.is_empty() => {
                     is_idle = false;
@@ -174,6 +178,7 @@ impl WorkQueues<'_> {
                     for look in self.take_from(&busy, asking, budget, &mut taken).await? {
                         asked.insert(look.place.key.log, (look.seen, effects.after(PAUSE)));
                     }
+
                     if let (Some(member), Company::Nothing, Some((log, Err(_)))) =
                         (worker.member(), company, taken.logs.last())
                     {
@@ -184,9 +189,11 @@ impl WorkQueues<'_> {
                 None if company.is_none() => until = effects.after(PAUSE),
                 None => {
                     deadline = deadline.min(effects.after(RESERVED_WAIT));
-                    (until, pause) = (effects.after(pause), RESERVED_PAUSES.1.min(pause * 2));
+                    until = effects.after(pause);
+                    pause = RESERVED_PAUSES.1.min(pause * 2);
                 }
             }
+
             pending.send();
             if is_idle && limits.asks_in_turn {
                 let (others, wait) = survey.elsewhere(group);
@@ -223,6 +230,7 @@ impl WorkQueues<'_> {
         let Some(lone) = busy.iter().position(may_reserve) else {
             return Some((Company::EarlierRecords, Some(member.share(self)?)));
         };
+
         busy.swap(0, lone);
         pending.send();
         // Few requests get here, so the others need no memory for it.
@@ -248,13 +256,16 @@ impl WorkQueues<'_> {
                 &mut pending,
             )
         };
+
         let acknowledging: Vec<_> = acknowledgements.iter().take(LOGS_MAX).map(acknowledge).collect();
-        let (first, lock) =
-            (LogId { generation: *generation, partition: Partition(0) }, self.lock_duration(group)?);
+        let first = LogId { generation: *generation, partition: Partition(0) };
+        let lock = self.lock_duration(group)?;
         self.context.check_log(Operation::Read, first)?;
+
         let handle = self.context.open()?;
         let catalogue = handle.catalogue();
         place::group_of(&catalogue, first)?;
+
         let all = catalogue.channel_of(*generation).into_iter().flat_map(|channel| channel.logs());
         let logs: Vec<LogId> = all
             .filter(|(log, group)| {
@@ -262,6 +273,7 @@ impl WorkQueues<'_> {
             })
             .map(|(log, _)| log)
             .collect();
+
         let size = |number: &u32| usize::try_from(*number).unwrap_or(usize::MAX);
         let wait = Duration::from_millis((*wait_ms).into());
         let limits = TakeLimits {
@@ -270,16 +282,17 @@ impl WorkQueues<'_> {
             wait,
             asks_in_turn: false,
         };
+
         let holder = self.random_token()?;
         let found = self.take(group, &Worker::with_token(holder), &logs, limits, pending, budget).await?;
         let is_acknowledged =
             join_all(acknowledging).await.into_iter().flatten().count() == acknowledgements.len();
         let lock_ms = u32::try_from(lock.as_millis()).unwrap_or(u32::MAX);
-        let (mut taken, mut batches, mut failed) = (
-            Taken { holder, lock_ms, has_work: found.has_work, is_acknowledged, ..Taken::default() },
-            Vec::new(),
-            None,
-        );
+        let mut taken =
+            Taken { holder, lock_ms, has_work: found.has_work, is_acknowledged, ..Taken::default() };
+        let mut batches = Vec::new();
+        let mut failed = None;
+
         for (log, result) in found.logs {
             match result {
                 Ok(acquired) => {
@@ -299,7 +312,8 @@ impl WorkQueues<'_> {
 
     /// Looks at the queues of `logs`. Also returns the errors of those that this node cannot serve.
     async fn look_at(self, survey: &Survey<'_>, group: &str, logs: &[LogId]) -> (Vec<Look>, TakenRecords) {
-        let (mut looks, mut failed) = (Vec::with_capacity(logs.len()), TakenRecords::default());
+        let mut looks = Vec::with_capacity(logs.len());
+        let mut failed = TakenRecords::default();
         for logs in logs.chunk_by(|one, next| one.generation == next.generation) {
             let Some(&first) = logs.first() else { continue };
             let queue = match self
@@ -310,10 +324,12 @@ impl WorkQueues<'_> {
                 Ok(queue) => Ok(queue),
                 Err(error) => Err(self.confirmed(error).await),
             };
+
             if queue.is_ok() {
                 survey.handle.note_use(first.generation);
                 self.context.note_fetch(first.generation);
             }
+
             for &log in logs {
                 let look = queue.clone().and_then(|queue| {
                     let stored_by = place::current_group(survey.handle, &survey.catalogue, log)?;
@@ -337,12 +353,13 @@ impl WorkQueues<'_> {
         budget: &mut impl ResponseBudget,
         taken: &mut TakenRecords,
     ) -> Result<Vec<&'a Look>, BrokerError> {
-        let (is_probe, effects) = (limits.records_max == 0, self.context.effects());
+        let is_probe = limits.records_max == 0;
+        let effects = self.context.effects();
         let bytes_max = if is_probe { 0 } else { limits.bytes_max.min(USUAL_BATCH_BYTES) };
         let bytes_max = budget.reserve_spare(bytes_max).min(bytes_max);
         let parts = divide(busy, if is_probe { LOGS_MAX } else { limits.records_max });
-        let (records, is_alone) =
-            (parts.iter().map(|(_, records)| records).sum::<usize>(), is_probe || parts.len() == 1);
+        let records = parts.iter().map(|(_, records)| records).sum::<usize>();
+        let is_alone = is_probe || parts.len() == 1;
         let ask = |look: &Look, (records_max, bytes_max), is_alone, first: Option<(_, _)>| {
             worker.note(look.place.key, look.place.group);
             let company = if is_alone { company } else { Company::OtherLogs };
@@ -352,6 +369,7 @@ impl WorkQueues<'_> {
                 None => Job::Take(ask, to),
             })
         };
+
         let asking: Vec<_> = parts
             .iter()
             .map(|(look, own)| {
@@ -359,8 +377,11 @@ impl WorkQueues<'_> {
                 ask(look, (*own, bytes_max * own / records), is_alone, first)
             })
             .collect();
+
         pending.send();
-        let (results, mut bytes, mut large) = (join_all(asking).await, 0, None);
+        let results = join_all(asking).await;
+        let mut bytes = 0;
+        let mut large = None;
         for (place, ((look, _), result)) in parts.iter().zip(results).enumerate() {
             bytes += result.as_ref().map_or(0, AcquiredRecords::bytes);
             match result {
@@ -371,11 +392,13 @@ impl WorkQueues<'_> {
                 result => taken.logs.push((look.place.key.log, result)),
             }
         }
+
         taken.has_work = is_probe && large.is_some();
         // The first log may exceed the limit beside others. So a large record does not starve behind small ones.
         let fits = |needs: usize, is_first: bool| {
             bytes == 0 || bytes + needs <= if is_first { FETCH_BYTES_MAX } else { bytes_max }
         };
+
         if let Some((look, needs, _)) =
             large.filter(|(_, needs, is_first)| !is_probe && fits(*needs, *is_first))
         {
@@ -391,11 +414,13 @@ impl WorkQueues<'_> {
                 None if bytes == 0 => return Err(not_ready!("memory for the response")),
                 None => Ok(AcquiredRecords::default()),
             };
+
             bytes += result.as_ref().map_or(0, AcquiredRecords::bytes);
             if !result.as_ref().is_ok_and(|acquired| acquired.batches.is_empty()) {
                 taken.logs.push((look.place.key.log, result));
             }
         }
+
         budget.shrink(bytes);
         for (log, acquired) in
             taken.logs.iter().filter_map(|(log, result)| Some((*log, result.as_ref().ok()?)))
@@ -418,7 +443,8 @@ impl WorkQueues<'_> {
         deadline: Deadline,
         Changes { mut of_group, of_member }: Changes,
     ) {
-        let (effects, appended) = (self.context.effects(), Arc::new(Notify::new()));
+        let effects = self.context.effects();
+        let appended = Arc::new(Notify::new());
         let subscribe = |look: &Look| {
             let appended = Arc::clone(&appended);
             look.reader.on_advance(look.seen.1, Box::new(move || appended.notify_one()))
@@ -431,6 +457,7 @@ impl WorkQueues<'_> {
             None => PAUSE,
         };
         let until = wake.map_or(deadline, |wake| deadline.min(effects.after(left(wake))));
+
         tokio::select! {
             biased;
             () = appended.notified() => {}
@@ -451,14 +478,18 @@ impl<'a> WorkQueues<'a> {
         generation: Generation,
         all: bool,
     ) -> Result<(BTreeSet<Option<NodeId>>, BoxFuture<'a, ()>), BrokerError> {
-        let (handle, first) = (self.context.open()?, LogId { generation, partition: Partition(0) });
+        let handle = self.context.open()?;
+        let first = LogId { generation, partition: Partition(0) };
         let changes = Changes { of_group: self.shared.table.watch(group), of_member: None };
-        let (catalogue, now) = (handle.catalogue(), self.queue_clocks(handle));
+        let catalogue = handle.catalogue();
+        let now = self.queue_clocks(handle);
         let queue = queue_of(&catalogue, group, first)?;
-        let (settings, unfinished_max) =
-            (settings_of(&catalogue, group), self.context.limits().unfinished_records);
+        let settings = settings_of(&catalogue, group);
+        let unfinished_max = self.context.limits().unfinished_records;
         let survey = Survey { handle, catalogue, settings, unfinished_max, now };
-        let (mut groups, mut looks) = (BTreeSet::new(), Vec::new());
+        let mut groups = BTreeSet::new();
+        let mut looks = Vec::new();
+
         for (log, listed) in
             survey.catalogue.channel_of(generation).into_iter().flat_map(|found| found.logs())
         {
@@ -467,6 +498,7 @@ impl<'a> WorkQueues<'a> {
             groups.extend((all || look.as_ref().is_none_or(|look| look.work > 0)).then_some(stored_by));
             looks.extend(look);
         }
+
         let leaders = groups.into_iter().map(|stored_by| place::known_leader(handle, stored_by)).collect();
         let until = self.context.effects().after(GATEWAY_PAUSE);
         Ok((leaders, Box::pin(async move { self.wait(&looks, now, until, changes).await })))
@@ -491,9 +523,11 @@ impl Survey<'_> {
     /// `None` if this node has no replica of the log.
     fn look(&self, key: QueueKey, group: GroupId) -> Option<Look> {
         let reader = self.handle.reader(key.log)?.seeing(visible_to(self.settings.isolation));
-        let (end, is_mirrored) = (reader.end(), self.catalogue.mirrored_by(key.log.generation).is_some());
+        let end = reader.end();
+        let is_mirrored = self.catalogue.mirrored_by(key.log.generation).is_some();
         let look = |queue: &Queue, all: &Queues| {
-            let (counts, progress) = (queue.counts(), queue.progress);
+            let counts = queue.counts();
+            let progress = queue.progress;
             let has_space = queue.records().len()
                 < Space::of(Some(queue), progress.tenant, all, self.unfinished_max).records_max;
             let is_always_alone = self.settings.batch_max(0).is_some();
@@ -507,6 +541,7 @@ impl Survey<'_> {
             } else {
                 u64::MAX
             };
+
             let may_deliver = counts.locked < self.settings.locks_max && !is_mirrored;
             let work = if may_deliver { new.saturating_add(old) } else { 0 };
             let is_due_alone = |record: &Unfinished| {
@@ -526,6 +561,7 @@ impl Survey<'_> {
                 wake: progress.wake,
             }
         };
+
         let first = || self.catalogue.first_ever(key.log).unwrap_or_default();
         self.handle.readers().read_queues(group, key.log, |queues| match queues.all().get(&key) {
             Some(queue) => look(queue, queues),
@@ -548,6 +584,7 @@ impl Survey<'_> {
             // The same round may make such a record. The next pass then finds out what the session holds.
             return Some(Company::EarlierRecords);
         }
+
         for Look { place: QueueLocation { key, group }, .. } in looks {
             let ranges = pending.waiting.get(key).map_or(&[][..], |(_, job)| &job.ranges);
             let stays = |offset: Offset| {
@@ -561,6 +598,7 @@ impl Survey<'_> {
                 });
                 held.map(|(_, record)| record.batch_max == Some(1)).max()
             })?;
+
             match holds_lone {
                 Some(true) => return None,
                 Some(false) => company = Company::EarlierRecords,
@@ -572,7 +610,9 @@ impl Survey<'_> {
 
     /// The queues of `group` that other nodes lead, as far as this node has replicas. Also the longest wait that they allow.
     fn elsewhere(&self, group: &str) -> (Vec<Look>, Option<Duration>) {
-        let (mut looks, mut wait, here) = (Vec::new(), None, Some(self.handle.identity().node));
+        let mut looks = Vec::new();
+        let mut wait = None;
+        let here = Some(self.handle.identity().node);
         for (name, subscription) in
             self.catalogue.share_groups().get(group).iter().flat_map(|group| &group.channels)
         {

@@ -39,7 +39,8 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// Runs until the broker stops or is dropped.
 pub(super) async fn run(shared: Weak<Shared>, effects: Effects) {
-    let (asking, searching) = (Arc::new(Mutex::new(effects.after(TICK))), Arc::default());
+    let asking = Arc::new(Mutex::new(effects.after(TICK)));
+    let searching = Arc::default();
     loop {
         effects.sleep(TICK).await;
         let Some(shared) = shared.upgrade().filter(|shared| !shared.own.is_stopping()) else { return };
@@ -51,8 +52,9 @@ pub(super) async fn run(shared: Weak<Shared>, effects: Effects) {
         queues.shared.members.advance(handle, &led, effects.now(), queues.context.limits().groups.session);
         queues.shared.table.prune(effects.now());
         queues.shared.table.members().iter().for_each(|member| member.renew(queues, handle));
-        let (catalogue, led) =
-            (handle.catalogue(), led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>());
+
+        let catalogue = handle.catalogue();
+        let led = led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>();
         led.iter().for_each(|group| look_after(queues, handle, &catalogue, *group));
         follow_logs(queues, handle, &catalogue, &led);
         gaps::ask_leaders(queues, handle, &led, &asking);
@@ -69,6 +71,7 @@ fn look_after(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue
             .map(|(key, queue)| (*key, queue.counts().locked + queue.counts().dead + queue.spans.len() > 0))
             .collect()
     });
+
     let mut keys = Vec::new();
     for (key, needs_timer) in all {
         if catalogue.has_deleted(key.queue) {
@@ -80,6 +83,7 @@ fn look_after(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue
             queues.send_job(key, group, Job::Look { moves_on: false });
         }
     }
+
     keys.truncate(LOGS_PER_ENTRY_MAX);
     if !keys.is_empty() {
         // The next tick repeats it if it fails.
@@ -96,6 +100,7 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
         group.channels.iter().map(move |(name, subscription)| (name, subscription, target, has_filter))
     });
     let mut used = BTreeSet::new();
+
     for (name, subscription, target, has_filter) in subscriptions.filter(|(_, one, ..)| one.is_active) {
         let Some(channel) = catalogue.channel(name) else { continue };
         if catalogue.mirrored_by(channel.generation).is_some() {
@@ -109,6 +114,7 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
                 continue;
             };
             used.extend(target.map(|target| target.generation));
+
             let key = QueueKey { log, queue: subscription.queue };
             let mut look = |queue: &Queue| {
                 let has_new = reader.end() > queue.progress.next;
@@ -117,9 +123,11 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
                 if has_unfinished || holds_skipped || !queue.dead_letters.is_empty() {
                     used.insert(log.generation);
                 }
+
                 let letters = queue.dead_letters.values().filter_map(|dead| dead.letter);
                 let copies = queue.records().values().filter_map(|record| record.copy);
                 used.extend(letters.chain(copies).map(|(log, _)| log.generation));
+
                 let (first, end) = queue.progress.unseen;
                 let lacks_copy = queue.dead_letters.range(..start).any(|(_, dead)| !dead.has_copy);
                 (
@@ -127,6 +135,7 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
                     queue.start() < start || first < end.min(start) || lacks_copy,
                 )
             };
+
             let (moves_on, has_lost) = stored.read(|queues| match queues.all().get(&key) {
                 Some(queue) => look(queue),
                 None => look(&Queue::at(channel.first_offset(log.partition), TimestampMs::ZERO)),
@@ -136,6 +145,7 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
             }
         }
     }
+
     if !seeded!(DeleteUnusedJobs) {
         used.into_iter().for_each(|generation| handle.note_use(generation));
     }

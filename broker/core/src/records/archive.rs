@@ -25,8 +25,10 @@ impl Records<'_> {
         self.context.check_cluster(Operation::Describe)?;
         let handle = self.context.open()?;
         read_barrier(handle, GroupId::META, self.context.limits().request).await?;
+
         let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(|| not_ready!("the catalogue"))?;
-        let (url, catalogue) = (handle.archive_url(), handle.catalogue());
+        let url = handle.archive_url();
+        let catalogue = handle.catalogue();
         let groups = catalogue
             .groups_in_use()
             .into_iter()
@@ -50,6 +52,7 @@ impl Records<'_> {
             let reason = "a backup can expire only after all nodes are upgraded: omit --keep".to_owned();
             return Err(BrokerError::InvalidRequest { reason });
         }
+
         let cause = self.context.cause(handle);
         handle.back_up(step, keep_ms, Some(cause)).await.ok_or_else(BrokerError::no_archive)
     }
@@ -78,6 +81,7 @@ impl Records<'_> {
         if offsets.is_empty() {
             return Ok(None);
         }
+
         let question = move |archive: ArchiveReader| async move {
             match time {
                 Some(time) => archive.offset_at_time(log, offsets, time).await,
@@ -102,7 +106,9 @@ impl Records<'_> {
         if !gathering.parts.iter().flatten().any(Part::is_archived) {
             return gathering;
         }
-        let (mut advanced_here, mut cached_by) = (gathering.advanced_here(), None);
+
+        let mut advanced_here = gathering.advanced_here();
+        let mut cached_by = None;
         for slot in &mut gathering.parts {
             let left = gathering.bytes_max.saturating_sub(gathering.bytes);
             let Ok(part) = slot else { continue };
@@ -110,11 +116,13 @@ impl Records<'_> {
             if !part.is_archived() || gathering.bytes > 0 && left == 0 {
                 continue;
             }
+
             let until = match gathering.bytes {
                 0 => self.context.deadline(),
                 _ => *cached_by.get_or_insert_with(|| deadline.min(self.context.effects().after(CACHE_WAIT))),
             };
-            let (log, from) = (part.log, part.next);
+            let log = part.log;
+            let from = part.next;
             let answer = tokio::select! {
                 biased;
                 answer = self.read_archived_records(&part.reader, from, left.max(1), until) => answer,
@@ -123,12 +131,14 @@ impl Records<'_> {
                     break;
                 }
             };
+
             match answer {
                 Ok(read) => {
                     let found = left.min(read.batches.iter().map(Bytes::len).sum());
                     let left = reserve(gathering.bytes + found).saturating_sub(gathering.bytes).min(left);
                     let (bytes, fits) = part.take(read.batches, read.next, left, gathering.bytes == 0);
                     gathering.bytes += bytes;
+
                     // These offsets have no records any more. The next ones may be on this node.
                     gathering.full &= gathering.bytes > 0 || part.next == from;
                     // Each further log could download a batch that does not fit either.
@@ -140,7 +150,8 @@ impl Records<'_> {
                 Err(_) if gathering.bytes > 0 => break,
                 Err(error) => {
                     // A trim may have removed the records since the fetch began.
-                    let (asked, start) = (from, part.marks.log_start(&part.reader));
+                    let asked = from;
+                    let start = part.marks.log_start(&part.reader);
                     let trimmed = BrokerError::OffsetOutOfRange { log, asked, start, end: part.reader.end() };
                     *slot = Err(if asked < start { trimmed } else { error });
                     break;

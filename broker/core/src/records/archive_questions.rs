@@ -25,7 +25,8 @@ impl Records<'_> {
         bytes_max: usize,
         until: Deadline,
     ) -> Result<ArchivedRead, BrokerError> {
-        let (log, node) = (reader.log(), self.context.attached()?.clone());
+        let log = reader.log();
+        let node = self.context.attached()?.clone();
         // Within the question, because the client may not wait for its end.
         let read = move |archive: ArchiveReader| async move {
             let mut at = from;
@@ -46,15 +47,18 @@ impl Records<'_> {
         bytes_max: usize,
         until: Deadline,
     ) -> Result<ArchivedRead, BrokerError> {
-        let (log, mut read) = (reader.log(), self.read_archive(reader, from, bytes_max, until).await?);
+        let log = reader.log();
+        let mut read = self.read_archive(reader, from, bytes_max, until).await?;
         if !read.batches.iter().any(|batch| is_encrypted(batch)) {
             return Ok(read);
         }
+
         let keys = self.context.attached()?.keyring().keys(log.generation);
         let decrypting = move || {
             let batches = read.batches.into_iter().map(BytesMut::from).collect();
             let plain = decrypt(log, || keys, ReadBatches { batches, next: read.next })?;
-            (read.batches, read.next) = (plain.batches, plain.next);
+            read.batches = plain.batches;
+            read.next = plain.next;
             Ok(read)
         };
         self.read_log(log, decrypting).await
@@ -75,7 +79,9 @@ impl Records<'_> {
         T: Send + 'static,
         F: Future<Output = Result<T, ArchiveError>> + Send,
     {
-        let (log, start, effects) = (reader.log(), self.start_of(reader)?, self.context.effects());
+        let log = reader.log();
+        let start = self.start_of(reader)?;
+        let effects = self.context.effects();
         let not_ready = |what: &str| not_ready!("the archive of log {log}{what}");
         let archive = self.context.attached()?.archive_reader().ok_or_else(|| not_ready(""))?;
         let local = reader.clone();
@@ -91,6 +97,7 @@ impl Records<'_> {
                 None => turn.await,
             },
         };
+
         let turn = turn.ok_or_else(|| not_ready(", which is busy,"))?;
         let asked = effects.blocking(async move {
             // The question goes on if the client has gone, so that a later one finds the answer in the cache.
@@ -99,6 +106,7 @@ impl Records<'_> {
         });
         let answer = effects.timeout_at(until, asked).await.map_err(|_| not_ready(", which is slow,"))?;
         let answer = answer.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?;
+
         if matches!(answer, Err(BrokerError::NotArchived { .. })) {
             let confirmed = effects.timeout_at(until, self.catch_up(log)).await;
             confirmed.map_err(|_| not_ready(", whose start no quorum has confirmed,"))??;
@@ -115,8 +123,8 @@ impl Records<'_> {
         question: impl Future<Output = Result<T, BrokerError>> + Send + 'static,
         until: Deadline,
     ) -> Option<T> {
-        let (turn, effects) =
-            (self.context.turn(&self.shared.time_lookups, until).await?, self.context.effects());
+        let turn = self.context.turn(&self.shared.time_lookups, until).await?;
+        let effects = self.context.effects();
         let asked = effects.blocking(async move {
             let _turn = turn;
             question.await.ok()

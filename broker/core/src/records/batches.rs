@@ -210,9 +210,11 @@ impl Records<'_> {
 
     async fn check_on_threads(self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
         let count = batches.len();
-        let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
+        let mut checked = Vec::with_capacity(count);
+        let mut rest = batches.into_iter();
         let effects = self.context.effects();
         let deadline = effects.after(within);
+
         // A client without permission gets no thread. The append tells it the reason.
         while checked.len() < count && self.context.may_write() && !effects.has_passed(deadline) {
             let Some(thread) = self.context.turn(&self.shared.batch_checks, deadline).await else { break };
@@ -225,6 +227,7 @@ impl Records<'_> {
             checked.extend(done);
             rest = left;
         }
+
         checked.resize_with(count, Checked::skipped);
         checked
     }
@@ -241,7 +244,8 @@ fn is_cheap(batches: &[Bytes]) -> bool {
 
 /// Verifies batches until they had [`TURN_BYTES`], or until one is refused: its cost is unknown.
 fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Checked> {
-    let (mut done, mut left) = (Vec::new(), TURN_BYTES);
+    let mut done = Vec::new();
+    let mut left = TURN_BYTES;
     while left > 0
         && let Some(bytes) = batches.next()
     {
@@ -272,11 +276,12 @@ pub(super) fn validated(
     if settings.delays() {
         check_delivery(latest_delivery, malformed_delivery, append_time, settings)?;
     }
+
     if settings.stamps_append_time() {
         batch = batch.with_append_time(append_time);
     } else {
-        let (past, future) =
-            (earliest.filter(|time| *time < append_time), latest.filter(|time| *time > append_time));
+        let past = earliest.filter(|time| *time < append_time);
+        let future = latest.filter(|time| *time > append_time);
         check_time(past, append_time, settings, Setting::TimestampBeforeMaxMs)?;
         check_time(future, append_time, settings, Setting::TimestampAfterMaxMs)?;
         if let Some(latest) = latest.filter(|latest| *latest > batch.max_timestamp()) {
@@ -359,7 +364,8 @@ mod tests {
     /// A request of some megabytes can hold terabytes of records.
     #[test]
     fn a_turn_ends_after_some_megabytes_and_after_a_refusal() {
-        let (large, junk) = (inflating(), Bytes::from_static(b"junk"));
+        let large = inflating();
+        let junk = Bytes::from_static(b"junk");
         let mut batches = [large.clone(), large.clone(), junk, large].into_iter();
         let turns = [(); 4].map(|()| take_turn(&mut batches, Rules::Producer).len());
         assert_eq!(turns, [2, 1, 1, 0]);
@@ -369,11 +375,13 @@ mod tests {
     async fn only_compressed_batches_of_writers_wait_for_a_thread() {
         let (_node, broker) = TestNode::start_with_broker().await;
         let all = broker.records().batch_checks().block().await;
-        let (large, small) = (inflating(), batch_of(&["x"]));
+        let large = inflating();
+        let small = batch_of(&["x"]);
         let sizes = |checked: Vec<Checked>| checked.iter().map(Checked::len).collect::<Vec<_>>();
         let request = vec![large.clone(), large.clone(), small.clone(), large.clone()];
         let mut waiting = Box::pin(broker.records().check_batches(request.clone()));
         let eve = broker.serve_as(Principal::User("eve".to_owned()));
+
         tokio::select! {
             biased;
             _ = &mut waiting => panic!("the network thread has decompressed a batch"),

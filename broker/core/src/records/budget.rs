@@ -104,7 +104,8 @@ impl Records<'_> {
         batches: usize,
         bytes: usize,
     ) -> Result<Option<Reservation>, ProposeError> {
-        let (shares, client) = (&self.shared.budgets, self.context.limited_client());
+        let shares = &self.shared.budgets;
+        let client = self.context.limited_client();
         let of_appends = |count| client.map(|client| shares.appends.overdraw(client, wide(count)));
         if progress.pace == Pace::AtOnce {
             let first = self.admit_append(node, &mut progress.admission, group, bytes)?;
@@ -126,15 +127,18 @@ impl Records<'_> {
         bytes: usize,
     ) -> Result<Option<Reservation>, ProposeError> {
         let Some(client) = self.context.limited_client() else { return Ok(None) };
-        let (shares, busy) = (&self.shared.budgets, |_| node.refuse_append(group));
+        let shares = &self.shared.budgets;
+        let busy = |_| node.refuse_append(group);
         let of_bytes = match shares.bytes.used_by(client) {
             // Small batches of others must not starve one that is larger than the share.
             0 => shares.bytes.overdraw(client, wide(bytes)),
             _ => shares.bytes.enqueue(client, wide(bytes), u64::MAX).map_err(busy)?,
         };
+
         if shares.appends.used_by(client) < wide(APPENDS_ASSURED) {
             *admission = Admission::Admitted;
         }
+
         let of_appends = match admission {
             Admission::Open => shares.appends.enqueue(client, 1, node.appends_max()).map_err(busy)?,
             Admission::Admitted | Admission::FreesSpace => shares.appends.overdraw(client, 1),
@@ -233,8 +237,9 @@ impl Records<'_> {
         bytes: usize,
         deadline: Deadline,
     ) {
-        let (shares, effects, needs_place) =
-            (&self.shared.budgets, self.context.effects(), progress.needs_place());
+        let shares = &self.shared.budgets;
+        let effects = self.context.effects();
+        let needs_place = progress.needs_place();
         let client = self.context.limited_client().cloned();
         let admitted = async {
             let _turn = shares.full_line.take(&client).await;
@@ -249,6 +254,7 @@ impl Records<'_> {
                 effects.sleep(SPACE_INTERVAL).await;
             }
         };
+
         let (latest, afterwards) = match progress.pace {
             Pace::NoTimeout => return admitted.await,
             Pace::Together | Pace::AtOnce => {
@@ -257,6 +263,7 @@ impl Records<'_> {
             }
             Pace::Waiting | Pace::Late => (deadline, Pace::Late),
         };
+
         match effects.by(latest, admitted).await {
             Some(()) => progress.admission = Admission::Admitted,
             None => progress.pace = afterwards,
@@ -265,8 +272,9 @@ impl Records<'_> {
 
     /// Whether neither the share of the client nor the node refuses one more append for their number.
     fn has_place(self, node: &NodeHandle) -> bool {
-        let (appends, waiting, few) =
-            (&self.shared.budgets.appends, wide(node.waiting()), wide(APPENDS_ASSURED));
+        let appends = &self.shared.budgets.appends;
+        let waiting = wide(node.waiting());
+        let few = wide(APPENDS_ASSURED);
         let space = node.appends_max();
         let node_admits = waiting < space || waiting.saturating_sub(appends.used()) < few;
         self.context.limited_client().map_or(node_admits, |client| {
@@ -277,10 +285,12 @@ impl Records<'_> {
 
     /// Administrators use half of what the others leave, so that the raft core rarely refuses one of their batches.
     fn has_share_of_bytes(self, bytes: usize) -> bool {
-        let (budget, client) = (&self.shared.budgets.bytes, self.context.limited_client());
+        let budget = &self.shared.budgets.bytes;
+        let client = self.context.limited_client();
         if client.is_none() && bytes < COUNTED_BYTES_MIN {
             return true;
         }
+
         let (own, share) = client.map_or_else(
             || {
                 let own = budget.used_by(client);
@@ -293,7 +303,8 @@ impl Records<'_> {
     }
 
     async fn space(self, node: &NodeHandle) {
-        let (shares, effects) = (&self.shared.budgets, self.context.effects());
+        let shares = &self.shared.budgets;
+        let effects = self.context.effects();
         let _turn = shares.line.take(&self.context.limited_client().cloned()).await;
         while !self.has_space(node) {
             if let Some(client) = self.context.limited_client() {
@@ -305,7 +316,8 @@ impl Records<'_> {
 
     /// Wide requests leave a quarter of the share to the narrow ones of their principal.
     fn has_space(self, node: &NodeHandle) -> bool {
-        let (appends, space) = (&self.shared.budgets.appends, node.appends_max());
+        let appends = &self.shared.budgets.appends;
+        let space = node.appends_max();
         let (own, share) = self.context.limited_client().map_or_else(
             || {
                 let of_users = appends.used();

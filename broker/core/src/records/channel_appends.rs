@@ -127,6 +127,7 @@ impl<'a> ChannelAppend<'a> {
         if self.expected_end.is_none() || partitions == 1 || is_one {
             return Ok(());
         }
+
         Err(BrokerError::InvalidCondition {
             reason: format!(
                 "the channel has {partitions} partitions, and the records do not all name the same one"
@@ -143,6 +144,7 @@ impl<'a> ChannelAppend<'a> {
             content.update(&field.map_or(u64::MAX, |bytes| wide(bytes.len())).to_le_bytes());
             content.update(field.unwrap_or_default());
         };
+
         for record in self.records {
             add(record.partition.map(|own| own.get().to_le_bytes()).as_ref().map(<[u8; 4]>::as_slice));
             add(record.time.map(|own| own.get().to_le_bytes()).as_ref().map(<[u8; 8]>::as_slice));
@@ -155,8 +157,11 @@ impl<'a> ChannelAppend<'a> {
     /// Distributes the records over so many `partitions`. `spare_key` decides for those without a key.
     fn batched(&self, partitions: u32, spare_key: &[u8], now: TimestampMs) -> Result<Batched, BrokerError> {
         let limits = BuilderLimits { batch_bytes_max: BATCH_BYTES_CAP, ..BuilderLimits::default() };
-        let (mut builders, mut places) = (BTreeMap::new(), Vec::with_capacity(self.records.len()));
-        let (spare, mut headers) = (partition_of(spare_key, partitions), Vec::new());
+        let mut builders = BTreeMap::new();
+        let mut places = Vec::with_capacity(self.records.len());
+        let spare = partition_of(spare_key, partitions);
+        let mut headers = Vec::new();
+
         for (number, record) in self.records.iter().enumerate() {
             let key = record.key.as_deref();
             let partition =
@@ -165,6 +170,7 @@ impl<'a> ChannelAppend<'a> {
             places.push((partition, builder.count()));
             headers.clear();
             headers.extend(record.headers.iter().map(|(name, value)| (&**name, value.as_deref())));
+
             let pushed = builder.push(record.time.unwrap_or(now), key, record.value.as_deref(), &headers);
             if pushed.map_err(|error| invalid_request!("record {number}: {error}"))? == Pushed::Full {
                 return Err(invalid_request!(
@@ -172,6 +178,7 @@ impl<'a> ChannelAppend<'a> {
                 ));
             }
         }
+
         let part = |(partition, builder): (Partition, BatchBuilder)| {
             Ok((partition, builder.build(None).map_err(|error| invalid_request!("{error}"))?.into_bytes()))
         };
@@ -203,13 +210,16 @@ impl Records<'_> {
         let catalogue = self.context.open().map_err(reply)?.catalogue();
         let (generation, partitions) = self.check_append(&catalogue, append).map_err(reply)?;
         let mut key = append.key(partitions);
+
         // Without a random number, the records are only spread badly.
         let random = || self.context.effects().random.number().unwrap_or_default().to_le_bytes();
-        let (spare_key, now) = (key.map_or_else(random, |key| key.id), self.context.time());
+        let spare_key = key.map_or_else(random, |key| key.id);
+        let now = self.context.time();
         let mut batched = append.batched(partitions, &spare_key, now).map_err(reply)?;
         let reserved = key.as_mut().filter(|_| partitions > 1);
         let mut headers = append.records.iter().flat_map(|record| &record.headers);
         let asks_for_delay = headers.any(|(name, _)| **name == *DELIVER_AT.as_bytes());
+
         if reserved.is_some() || batched.parts.len() > 1 || asks_for_delay {
             self.check_parts(&catalogue, generation, &batched).await.map_err(reply)?;
         }
@@ -220,6 +230,7 @@ impl Records<'_> {
                 self.check_parts(&catalogue, generation, &batched).await.map_err(reply)?;
             }
         }
+
         let terms = Terms { key, expected_end: append.expected_end };
         let results = self.relay(generation, terms, &batched.parts).await;
         summed_up(generation, &batched, results, key.is_some())
@@ -239,6 +250,7 @@ impl Records<'_> {
                 records.len()
             ));
         }
+
         let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
         let channel = place::live(catalogue, name).ok_or_else(unknown)?;
         let generation = channel.generation;
@@ -248,6 +260,7 @@ impl Records<'_> {
         if let Some(partition) = records.iter().filter_map(|record| record.partition).max() {
             place::group_of(catalogue, LogId { generation, partition })?;
         }
+
         append.check_one_partition(channel.partitions())?;
         // The entries for idempotency keys have the apply version of transactions.
         if append.idempotency_key.is_some() && !self.transactions().are_supported() {
@@ -267,7 +280,9 @@ impl Records<'_> {
         let checked = self.check_batches(parts.iter().map(|(_, batch)| batch.clone()).collect()).await;
         let settings =
             catalogue.channel_of(generation).map(|channel| catalogue.settings(channel)).unwrap_or_default();
-        let (bytes_max, now) = (self.batch_bytes_max(&settings), self.context.time());
+        let bytes_max = self.batch_bytes_max(&settings);
+        let now = self.context.time();
+
         for (&(partition, _), batch) in parts.iter().zip(checked) {
             place::group_of(catalogue, LogId { generation, partition })?;
             let in_request = |own: u32| {
@@ -298,7 +313,9 @@ fn summed_up(
     results: Vec<(Partition, PartResult)>,
     has_key: bool,
 ) -> Result<AppendedRecords, ErrorReply> {
-    let (mut bases, mut errors, mut duplicate) = (BTreeMap::new(), Vec::new(), true);
+    let mut bases = BTreeMap::new();
+    let mut errors = Vec::new();
+    let mut duplicate = true;
     for (partition, result) in results {
         if let Ok(AppendedPart::Stored { base_offset, duplicate: is_old }) = result {
             bases.insert(partition, base_offset);
@@ -306,22 +323,26 @@ fn summed_up(
         }
         errors.extend(result.err());
     }
+
     let place = |&(partition, number): &(Partition, u32)| {
         Some((partition, bases.get(&partition)?.plus(number.into())))
     };
     if let Some(places) = places.iter().map(place).collect() {
         return Ok(AppendedRecords { generation, places, duplicate });
     }
+
     let missing = || BrokerError::Unexpected { outcome: "none for a partition".to_owned() }.reply();
     let error =
         errors.into_iter().max_by_key(|error| error.retry == Retry::MayHaveCommitted).unwrap_or_else(missing);
     if bases.is_empty() && error.retry != Retry::MayHaveCommitted {
         return Err(error);
     }
+
     let open = parts.iter().filter(|(partition, _)| !bases.contains_key(partition));
     let mut open: Vec<_> = open.map(|(partition, _)| partition.to_string()).collect();
     let further = open.split_off(open.len().min(LISTED_MAX)).len();
     open.extend((further > 0).then(|| format!("and {further} more")));
+
     let open = open.join(", ");
     let number = error.number.map(|number| format!(" ({number})")).unwrap_or_default();
     let cause = format!("{}{number}", error.code.reason());
@@ -341,6 +362,7 @@ mod tests {
         let new =
             NewChannel { name: "orders".to_owned(), partitions: 2, replicas: None, segment_bytes: None };
         broker.channels().create_channel(new).await.unwrap();
+
         let generation = broker.cluster().metadata(None).unwrap().channels[0].generation;
         let record = |number| NewRecord {
             partition: Some(Partition(number)),
@@ -349,7 +371,9 @@ mod tests {
         };
         let records = &[0, 1].map(record);
         let append = ChannelAppend { idempotency_key: Some(b"1"), ..ChannelAppend::of("orders", records) };
-        let (key, batched) = (append.key(2), append.batched(2, &[], broker.time()).unwrap());
+        let key = append.key(2);
+        let batched = append.batched(2, &[], broker.time()).unwrap();
+
         assert_eq!(
             key.map(|key| (key.id[0], key.content)),
             Some((107, 7_169_009_478_160_606_156)),
@@ -376,6 +400,7 @@ mod tests {
         let new =
             NewChannel { name: "orders".to_owned(), partitions: 2, replicas: None, segment_bytes: None };
         broker.channels().create_channel(new).await.unwrap();
+
         let compact = [("cleanup.policy".to_owned(), crate::SettingChange::Set("compact".to_owned()))];
         broker.channels().configure_channel("orders", None, None, &compact.into()).await.unwrap();
         let records = &[0, 0, 1].map(|number| NewRecord {

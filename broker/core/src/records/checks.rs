@@ -78,7 +78,8 @@ impl Records<'_> {
         self.context.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
         let group = self.context.led_group(handle, log)?;
-        let (append_time, encryptor) = (handle.stamp(group)?, self.encryptor(log)?);
+        let append_time = handle.stamp(group)?;
+        let encryptor = self.encryptor(log)?;
         Ok(Destination { group, append_time, encryptor, catalogue: handle.catalogue(), log })
     }
 
@@ -97,6 +98,7 @@ impl Records<'_> {
             }
             _ => place::check_writable(catalogue, log.generation)?,
         }
+
         let channel = catalogue.channel_of(log.generation);
         let settings = channel.map(|channel| catalogue.settings(channel)).unwrap_or_default();
         let bytes_max = match source {
@@ -107,11 +109,13 @@ impl Records<'_> {
         let (BatchSource::Import { has_gaps } | BatchSource::Restore { has_gaps }) = source else {
             return within_limits(batch);
         };
+
         // No transactional id owns a copied transaction, and it can hide records or hold all committed readers back.
         let can_stop_readers = batch.copies_transaction()? || batch.has_binary_header_key();
         if can_stop_readers || has_gaps {
             self.context.check_cluster(Operation::Alter)?;
         }
+
         let is_administrator = is_administrator();
         if !is_administrator && settings.stamps_append_time() {
             self.context.check_log(Operation::AlterConfigs, log)?;
@@ -119,6 +123,7 @@ impl Records<'_> {
         if !is_administrator || matches!(source, BatchSource::Import { .. }) && batch.has_records() {
             within_limits(batch.clone())?;
         }
+
         // A copy keeps its times, because they are a part of the chain.
         match has_gaps {
             true => unchanged(batch),

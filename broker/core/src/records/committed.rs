@@ -82,14 +82,16 @@ impl Records<'_> {
         batches: &mut Vec<Bytes>,
         deadline: Deadline,
     ) -> Result<Hidden, BrokerError> {
-        let (mut hidden, mut known, mut proven) = (Hidden::default(), None::<Outcomes>, 0);
+        let mut hidden = Hidden::default();
+        let mut known = None::<Outcomes>;
+        let mut proven = 0;
         for batch in batches.iter_mut() {
             if let Ok(header) = BatchHeader::parse(batch)
                 && header.is_transactional()
                 && !header.is_control()
             {
-                let (producer, base) =
-                    (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
+                let producer = ProducerId(header.producer_id);
+                let base = Offset(header.base_offset.cast_unsigned());
                 let mut end = known.get_or_insert_with(|| reader.outcomes()).of(producer, base);
                 if seeded!(SkipSearch) || seeded!(ReadStableOffset) && base == reader.stable_end() {
                     end = end.or(Some(TransactionEnd::Committed));
@@ -102,6 +104,7 @@ impl Records<'_> {
                         Err(_) => {}
                     }
                 }
+
                 match end {
                     Some(TransactionEnd::Committed) => {}
                     Some(TransactionEnd::Aborted) => {
@@ -116,6 +119,7 @@ impl Records<'_> {
             }
             proven += 1;
         }
+
         batches.truncate(proven);
         Ok(hidden)
     }
@@ -128,7 +132,8 @@ impl Records<'_> {
         base: Offset,
         deadline: Deadline,
     ) -> Result<Outcomes, BrokerError> {
-        let (searches, effects) = (&self.shared.searches, self.context.effects());
+        let searches = &self.shared.searches;
+        let effects = self.context.effects();
         let mut search = searches.find(reader.log(), base);
         while search.of(producer, base).is_none()
             && !search.join(&reader.outcomes())
@@ -154,12 +159,15 @@ impl Records<'_> {
         mut search: Outcomes,
         deadline: Deadline,
     ) -> Result<Outcomes, BrokerError> {
-        let (log, from, effects) = (reader.log(), search.next(), self.context.effects());
+        let log = reader.log();
+        let from = search.next();
+        let effects = self.context.effects();
         if from < reader.first_kept() {
             let read = self.read_archive(reader, from, STEP_BYTES, deadline).await?;
             search.read(&read.batches, read.next);
             return Ok(search);
         }
+
         // The steps share the memory of the lookups by time.
         let Some(_turn) = self.context.turn(&self.shared.time_lookups, deadline).await else {
             return Ok(search);

@@ -64,6 +64,7 @@ impl Records<'_> {
         if !self.enables_conditions(log)? {
             *freshness = self.refresh(*freshness).await;
         }
+
         let is_enabled = self.enables_conditions(log)?;
         if !is_enabled && *freshness != Freshness::Current {
             return Err(not_ready!(

@@ -32,19 +32,24 @@ impl Records<'_> {
         records: u64,
     ) -> Result<Outcome, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        let (handle, bytes) = (self.context.open()?, batches.len());
+        let handle = self.context.open()?;
+        let bytes = batches.len();
         let tenant = self.context.for_caller(Some(Principal::Client(format!("mirror/{mirror}"))), None, None);
+
         // As a wide request, it waits for space instead of being refused.
-        let (tenant, mut progress) = (self.shared.serve(&tenant), Progress::new(usize::MAX, false));
+        let tenant = self.shared.serve(&tenant);
+        let mut progress = Progress::new(usize::MAX, false);
         let has_space = tenant.wait_for_space(&mut progress, bytes, self.context.deadline()).await;
         let batches = if has_space { Box::pin(self.encrypt_copies(log, batches)).await? } else { batches };
         if Some(fetched.start) > handle.log_start(log) {
             handle.wait_for_trim(log, fetched.start).await;
         }
+
         let group = self.context.led_group(handle, log)?;
         if !has_space {
             return Err(handle.refuse_append(group).into());
         }
+
         let command =
             Command::Mirror { log, append_time: handle.stamp(group)?, copy: Box::new(fetched), batches };
         let proposals = tenant.propose(&mut progress, group, vec![command], bytes)?;
@@ -63,6 +68,7 @@ impl Records<'_> {
         if encryptor.key().is_none() {
             return Ok(batches);
         }
+
         let is_small = batches.len() <= INLINE_BYTES_MAX;
         let encrypting = async move {
             let mut stored = Vec::new();
@@ -71,6 +77,7 @@ impl Records<'_> {
             }
             Ok::<_, BrokerError>(Bytes::from(stored.concat()))
         };
+
         if is_small {
             return encrypting.await;
         }

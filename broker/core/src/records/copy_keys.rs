@@ -39,7 +39,8 @@ pub(super) struct CheckedCopy {
 
 impl Records<'_> {
     pub(crate) async fn answer_copy_keys(self, request: CopyKeysRequest) -> Result<Answer, BrokerError> {
-        let (keyring, within) = (self.context.open()?.keyring(), self.context.retry_time());
+        let keyring = self.context.open()?.keyring();
+        let within = self.context.retry_time();
         match request {
             CopyKeysRequest::MasterKeys => self.common_master_keys().await.map(Answer::MasterKeys),
             CopyKeysRequest::Adopt { generation, keys } => {
@@ -69,10 +70,12 @@ impl Records<'_> {
         if !keyring.is_encrypted() {
             return Ok(None);
         }
+
         self.context.check_cluster(Operation::Alter)?;
         if self.context.open()?.catalogue().master_key().is_none() {
             return Err(not_ready!("the encryption of the new cluster"));
         }
+
         for report in
             keyring.reports(REPORTS_WAIT.min(self.context.retry_time())).await.into_values().flatten()
         {
@@ -95,6 +98,7 @@ impl Records<'_> {
         if !self.takes_batches(log) {
             return CheckedCopy { plain: Checked::skipped(), unchanged: None };
         }
+
         let opened = match key_id(&batch) {
             Some(key) => Box::pin(self.decrypt_copy(log, key, batch, source)).await,
             None => Ok((batch, None)),
@@ -117,7 +121,9 @@ impl Records<'_> {
     ) -> Result<(Bytes, Option<Bytes>), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
         let stored = StoredBatch::parse(batch.clone(), BatchLimits::CAP).map_err(refusal)?;
-        let (handle, within) = (self.context.open()?, self.context.retry_time());
+        let handle = self.context.open()?;
+        let within = self.context.retry_time();
+
         // The keyring would report an unknown key as a fault of the channel.
         let is_adopted = || handle.catalogue().keys_of(log.generation).iter().any(|known| known.id == key);
         if !is_adopted() {
@@ -128,6 +134,7 @@ impl Records<'_> {
                 reason: format!("it is encrypted with key {key}, which is no key of its channel"),
             });
         }
+
         handle.keyring().wait_durable(log.generation, key, within).await?;
         let plain = handle.keyring().keys(log.generation).decrypt(stored);
         let plain = plain.map_err(|error| BrokerError::InvalidBatch { reason: error.to_string() })?;

@@ -40,7 +40,9 @@ pub(super) fn decrypt(
     if !read.batches.iter().any(|batch| is_encrypted(batch)) {
         return Ok(read.freeze());
     }
-    let (keys, mut batches) = (keys(), Vec::with_capacity(read.batches.len()));
+
+    let keys = keys();
+    let mut batches = Vec::with_capacity(read.batches.len());
     for stored in read.batches {
         let (offset, _) = range_of(&stored).unwrap_or_default();
         match keys.decrypt_in_place(stored) {
@@ -65,6 +67,7 @@ pub(super) fn decrypt_copies(
     if encrypted_bytes(&read) == 0 {
         return Ok(read);
     }
+
     let batches = read.batches.iter().map(|batch| BytesMut::from(&**batch)).collect();
     decrypt(log, keys, ReadBatches { batches, next: read.next })
 }

@@ -76,6 +76,7 @@ impl Records<'_> {
         if seeded!(AckOtherRecords) {
             return Ok(());
         }
+
         let retry = Retry { log, batch, offsets: found.base_offset..found.last_offset.plus(1) };
         match self.in_turn(log, deadline, self.first_difference(&retry, deadline)).await? {
             None => Ok(()),
@@ -128,6 +129,7 @@ impl Records<'_> {
         if fetched.next_offset <= start {
             return Err(not_ready!("offset {start}"));
         }
+
         let is_whole = |stored: &Bytes| {
             let count =
                 BatchHeader::parse(stored).ok().and_then(|header| u64::try_from(header.record_count).ok());
@@ -152,9 +154,11 @@ impl Records<'_> {
                 }
                 fetched => fetched?,
             };
+
             if fetched.next_offset <= next {
                 return Err(not_ready!("offset {next}"));
             }
+
             next = fetched.next_offset;
             for stored in fetched.batches.into_iter().filter(|stored| !retry.has_bytes_of(stored)) {
                 if let Some(offset) = self.compare_on_thread(retry.clone(), stored, deadline).await? {
@@ -211,6 +215,7 @@ impl Retry {
             if !self.offsets.contains(&stored.offset) {
                 continue;
             }
+
             let sent = sent.find(|(offset, _)| *offset == stored.offset).map(|(_, sent)| sent);
             let sent = sent.transpose().map_err(|error| error.to_string())?;
             if sent.is_none_or(|sent| sent.key != stored.key || sent.value != stored.value) {

@@ -63,6 +63,7 @@ impl Encryptor {
         for part in salt.chunks_mut(size_of::<u128>()) {
             part.iter_mut().zip(number()?.to_le_bytes()).for_each(|(byte, drawn)| *byte = drawn);
         }
+
         if batch.header().producer_id >= 0
             && let (Some(end), Some(checksum)) = (salt.last_chunk_mut(), first.checksum(attempt_hash(batch)))
         {
@@ -86,7 +87,8 @@ impl Encryptor {
 /// The same for all attempts of a batch, whatever append time they get. It differs for equal records in two batches, so a disk
 /// does not show that they are equal. It never changes, because a node of another release may get the retry.
 fn attempt_hash(batch: &AnyBatch) -> u64 {
-    let (header, mut fields) = (batch.header(), [0_u8; 22]);
+    let header = batch.header();
+    let mut fields = [0_u8; 22];
     let mut out = fields.as_mut_slice();
     out.put_u64(xxh3_64(batch.bytes().get(HEADER_BYTES..).unwrap_or_default()));
     out.put_i64(header.producer_id);
@@ -148,11 +150,12 @@ impl Records<'_> {
     ) -> Option<Box<Encrypted>> {
         // The append time is a part of the ciphertext, and is known only at the proposal.
         let to = self.destination(log).ok().filter(|to| !to.stamps_append_time())?;
-        let (key, batch) =
-            (to.encryptor.key()?.id(), self.permitted(&to, batch, BatchSource::Producer).ok()?);
+        let key = to.encryptor.key()?.id();
+        let batch = self.permitted(&to, batch, BatchSource::Producer).ok()?;
         let turn = self.context.turn(&self.shared.batch_checks, deadline).await?;
         let encrypting = self.context.effects().blocking(async move {
-            let (_turn, stored) = (turn, to.encryptor.encrypt(batch.as_ref()).ok()?);
+            let _turn = turn;
+            let stored = to.encryptor.encrypt(batch.as_ref()).ok()?;
             Some(Box::new(Encrypted { key, plain: *batch.header(), stored }))
         });
         encrypting.await.ok()?

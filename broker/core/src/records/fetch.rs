@@ -136,7 +136,8 @@ impl Records<'_> {
         budget: &mut impl ResponseBudget,
     ) -> Result<Fetched, BrokerError> {
         let size = |bytes: u32| usize::try_from(bytes).unwrap_or(usize::MAX).max(1);
-        let (bytes_min, bytes_max) = (size(request.min_bytes), size(request.max_bytes));
+        let bytes_min = size(request.min_bytes);
+        let bytes_max = size(request.max_bytes);
         let wait = Duration::from_millis(u64::from(request.max_wait_ms));
         let FetchRequest { log, offset, any_replica, isolation, .. } = *request;
         let one = LogFetch { log, offset, bytes_max, any_replica, isolation };
@@ -185,7 +186,9 @@ impl Records<'_> {
         for request in requests {
             parts.push(self.part(request, &mut checks).await);
         }
-        let (mut fetched, mut confirmed_by) = (self.gather(parts, limits, budget).await, None);
+
+        let mut fetched = self.gather(parts, limits, budget).await;
+        let mut confirmed_by = None;
         for (&LogFetch { log, .. }, result) in requests.iter().zip(&mut fetched) {
             if let Err(error) = result {
                 self.confirm_undecryptable(error, &mut confirmed_by).await;
@@ -212,6 +215,7 @@ impl Records<'_> {
         if is_next_channel {
             self.context.check_log(Operation::Read, log)?;
         }
+
         let group = place::current_group(checks.handle, &checks.catalogue, log)?;
         let mut may_lag = false;
         if !checks.led.contains(&group) {
@@ -234,6 +238,7 @@ impl Records<'_> {
             open.ok_or_else(|| not_ready!("log {log}"))
         };
         let (mut reader, mut marks) = open()?;
+
         // The consumer may come from the source of a mirror, which is ahead.
         let may_lag = may_lag || marks.read(|marks| marks.mirror.mode) == LogMode::Mirrored;
         if asked > reader.end() && !may_lag {
@@ -242,7 +247,9 @@ impl Records<'_> {
             // A snapshot may have replaced the log meanwhile.
             (reader, marks) = open()?;
         }
-        let (start, end) = (marks.log_start(&reader), reader.end());
+
+        let start = marks.log_start(&reader);
+        let end = reader.end();
         let first = checks.catalogue.first_ever(log).unwrap_or(Offset::ZERO);
         if asked < first && start == first {
             asked = first;
@@ -250,7 +257,9 @@ impl Records<'_> {
         if asked < start || asked > end && !may_lag {
             return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
         }
-        let (batches, gap_to) = (Vec::new(), Offset::ZERO);
+
+        let batches = Vec::new();
+        let gap_to = Offset::ZERO;
         let visible = visible_to(if seeded!(ReadStableOffset) { Isolation::Uncommitted } else { isolation });
         Ok(Part {
             log,
@@ -282,6 +291,7 @@ impl Records<'_> {
         let mut stopped = self.context.stopped();
         let mut gathering = Gathering { parts, bytes: 0, bytes_max, full: false };
         let mut has_news = gathering.is_behind();
+
         loop {
             if has_news {
                 let before = gathering.bytes;
@@ -304,6 +314,7 @@ impl Records<'_> {
                 () = &mut stopped => break,
             };
         }
+
         self.hide_all_aborted(&mut gathering, budget).await;
         self.fetched(gathering.parts)
     }
@@ -311,9 +322,12 @@ impl Records<'_> {
     /// A search may wait for the archive. So a large response gives it only [`CACHE_WAIT`]. If that proves none
     /// of its batches, it frees the memory and searches on, for the next fetch.
     async fn hide_all_aborted(self, gathering: &mut Gathering, budget: &mut impl ResponseBudget) {
-        let (effects, is_large) = (self.context.effects(), gathering.bytes > USUAL_BATCH_BYTES);
+        let effects = self.context.effects();
+        let is_large = gathering.bytes > USUAL_BATCH_BYTES;
         let deadline = effects.after(if is_large { CACHE_WAIT } else { SEARCH_MAX });
-        let (mut waiting, mut is_empty) = (Vec::new(), true);
+        let mut waiting = Vec::new();
+        let mut is_empty = true;
+
         for slot in &mut gathering.parts {
             let Ok(part) = slot else { continue };
             let hidden = match part.isolation {
@@ -332,6 +346,7 @@ impl Records<'_> {
                 Err(error) => *slot = Err(error),
             }
         }
+
         if is_empty {
             budget.shrink(0);
         }
@@ -369,7 +384,8 @@ impl Records<'_> {
     /// The results for the logs. While the fetch waited, a channel may have been deleted, a group split, or a
     /// permission withdrawn.
     fn fetched(self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
-        let (catalogue, mut readable) = (self.context.attached().map(NodeHandle::catalogue), None);
+        let catalogue = self.context.attached().map(NodeHandle::catalogue);
+        let mut readable = None;
         let result = |part: Result<Part, BrokerError>| {
             let Part { log, group, reader, marks, next, gap_to, batches, .. } = part?;
             if batches.is_empty() {
@@ -379,9 +395,12 @@ impl Records<'_> {
                 self.context.check_log(Operation::Read, log)?;
                 readable = Some(log.generation);
             }
+
             // Before the high watermark, so that it is never above it.
             let last_stable_offset = reader.stable_end();
-            let (high_watermark, log_start) = (reader.end(), marks.log_start(&reader));
+            let high_watermark = reader.end();
+            let log_start = marks.log_start(&reader);
+
             // A restored log can have gaps without a goal.
             let compacted_to = marks.goal().keys.max(gap_to);
             Ok(Fetched {
@@ -400,6 +419,7 @@ impl Records<'_> {
         if batches.is_empty() {
             return;
         }
+
         let records = |batch: &Bytes| u64::try_from(BatchHeader::parse(batch).ok()?.record_count).ok();
         let records_out = batches.iter().filter_map(records).sum();
         let bytes_out = wide(batches.iter().map(Bytes::len).sum());
@@ -418,12 +438,15 @@ impl Records<'_> {
     ) -> Gathering {
         // A read returns at least one batch, even a larger one.
         let batch_bytes = self.context.limits().batch_bytes.min(USUAL_BATCH_BYTES);
-        let (mut needed, mut give_up_at) = (gathering.bytes, None);
+        let mut needed = gathering.bytes;
+        let mut give_up_at = None;
+
         // Each further round has found a larger first batch than the one before.
         loop {
             let reserved = budget.reserve_spare(bytes_max.max(batch_bytes)).max(needed);
             gathering.bytes_max = bytes_max.min(reserved);
             gathering = self.read_local(gathering, reserved >= batch_bytes).await;
+
             let local = gathering.bytes;
             if local <= reserved || has_at_once(budget, local) {
                 budget.shrink(local.max(needed));
@@ -434,9 +457,11 @@ impl Records<'_> {
                     return gathering;
                 }
             }
+
             needed = gathering.bytes;
             gathering = gathering.unread();
             budget.shrink(0);
+
             let until = *give_up_at.get_or_insert_with(|| self.context.deadline());
             let error = tokio::select! {
                 biased;
@@ -451,7 +476,8 @@ impl Records<'_> {
     /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the batches that the
     /// tail cache has, and one task reads all the rest. That task takes a turn unless a whole batch `is_reserved`.
     async fn read_local(self, mut gathering: Gathering, is_reserved: bool) -> Gathering {
-        let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
+        let count = gathering.parts.len();
+        let bytes_max = gathering.bytes_max;
         let node = match self.context.attached() {
             Ok(node) => node,
             Err(error) => return gathering.give_up(&error),
@@ -459,6 +485,7 @@ impl Records<'_> {
         if gathering.read_cached(node) {
             return gathering;
         }
+
         let turn = if is_reserved {
             None
         } else {
@@ -466,6 +493,7 @@ impl Records<'_> {
             let Some(turn) = turn else { return gathering.give_up(&not_ready!("memory for the response")) };
             Some(turn)
         };
+
         let node = node.clone();
         let reading = async move {
             let _turn = turn;
@@ -602,6 +630,7 @@ impl Gathering {
                 self.full |= part.is_behind();
                 continue;
             }
+
             let was_behind = part.is_behind();
             let Some(read) = read(&part.visible, part.next, left) else { return false };
             match part.accept(read, was_behind, left, self.bytes == 0) {
@@ -654,7 +683,8 @@ impl Part {
         let read = match read {
             // The rest of the log has no records any more.
             Ok(read) if read.batches.is_empty() && read.next > self.next => {
-                (self.next, self.gap_to) = (read.next, read.next);
+                self.next = read.next;
+                self.gap_to = read.next;
                 return Ok((0, true));
             }
             Ok(read) if read.next > self.next => read,
@@ -693,17 +723,21 @@ impl Part {
             if after > left && !(first && bytes == 0) {
                 return (bytes, false);
             }
+
             let (begins, ends) = range_of(&batch).unwrap_or((self.next, next));
             if begins > self.next {
                 self.gap_to = begins;
             }
+
             self.next = ends;
             self.bytes_left = self.bytes_left.saturating_sub(batch.len());
             self.batches.push(batch);
             bytes = after;
         }
+
         if next > self.next {
-            (self.next, self.gap_to) = (next, next);
+            self.next = next;
+            self.gap_to = next;
         }
         (bytes, true)
     }
@@ -748,17 +782,22 @@ mod tests {
         let new = NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
         let generation = broker.channels().create_channel(new).await.unwrap().generation;
         let log = LogId { generation, partition: Partition(0) };
+
         // The log of another engine, because this test cannot remove a log of the node.
-        let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
         let identity = NewIdentity { cluster: CLUSTER, node: NodeId(0), incarnation: Incarnation(1) };
         Engine::format(&disk.storage(), dir, identity).unwrap();
+
         let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(0)) };
         let engine = Engine::open(disk.storage(), dir, options).unwrap();
         let config = LogConfig { segment_bytes: 1 << 20, epoch_base: 0 };
         let limits = FetchLimits { bytes_min: 1, bytes_max: 1, wait: Duration::from_secs(30) };
         for is_removed in [false, true] {
             let (writer, _) = engine.open_log(log, config, None).unwrap();
-            let (reader, next, batches) = (writer.reader(), Offset(0), Vec::new());
+            let reader = writer.reader();
+            let next = Offset(0);
+            let batches = Vec::new();
             let part = Part {
                 log,
                 group: place::group_of(&node.handle().catalogue(), log).unwrap(),
@@ -773,6 +812,7 @@ mod tests {
                 bytes_left: 1,
                 batches,
             };
+
             let mut budget = Unlimited;
             let fetching = broker.records().gather(vec![Ok(part)], limits, &mut budget);
             let ending = async {

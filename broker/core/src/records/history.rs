@@ -62,11 +62,13 @@ impl Records<'_> {
                 Ok(Some(found)) if time.is_some() => return Ok(Some(found)),
                 archived => archived?,
             };
+
             let search = move |reader: &LogReader| match time {
                 Some(time) => reader.offset_at_time(time),
                 None => newest(|time| reader.offset_at_time(time)),
             };
             let here = self.look_up(log, any_replica, search).await?;
+
             // Neither search has seen records that left this node between them.
             let now = self.only_archived(&self.context.reader(log, any_replica).await?.0)?;
             if now.is_empty() || now.end == offsets.end {
@@ -116,6 +118,7 @@ impl Records<'_> {
             // Another replica may have told the client of newer records.
             self.catch_up(log).await?;
         }
+
         let (reader, _) = self.context.reader(log, false).await?;
         Ok((!self.has_history(&reader, offset, last)).then(|| reader.epoch_end(last)))
     }
@@ -146,7 +149,9 @@ impl Records<'_> {
         if offset > reader.end() && self.may_continue(reader, last) {
             return true;
         }
-        let (log, (found, end)) = (reader.log(), reader.epoch_end(last));
+
+        let log = reader.log();
+        let (found, end) = reader.epoch_end(last);
         // If `last` has no records here, they are lost, with three exceptions. The current epoch cannot have lost any, and some
         // clients name it for all records. Copied records do not keep their epoch. And compaction removes records.
         offset <= end
@@ -163,12 +168,14 @@ fn newest<E>(
     at: impl Fn(TimestampMs) -> Result<Option<(Offset, TimestampMs)>, E>,
 ) -> Result<Option<(Offset, TimestampMs)>, E> {
     let Some(mut found) = at(TimestampMs(i64::MIN))? else { return Ok(None) };
-    let (mut step, mut too_late) = (1_i64, i64::MAX);
+    let mut step = 1_i64;
+    let mut too_late = i64::MAX;
     loop {
         let known = found.1.get();
         if known >= too_late.saturating_sub(1) {
             return Ok(Some(found));
         }
+
         // First the steps double. Once a time is too late, they halve the rest.
         let half = too_late.saturating_sub(known) / 2;
         let next = known.saturating_add(step.min(half).max(1));

@@ -47,6 +47,7 @@ impl Records<'_> {
             distinct.into_iter().map(|group| async move { (group, self.catch_up_group(group).await) });
         let rounds: BTreeMap<_, _> = join_all(rounds).await.into_iter().collect();
         let mut found = Vec::with_capacity(queries.len());
+
         for ((log, query), group) in queries.iter().zip(groups) {
             let round = group.and_then(|group| {
                 rounds.get(&group).cloned().unwrap_or(Ok(()))?;

@@ -143,12 +143,14 @@ impl Runs {
             |run: &Run| progress.is_one_run(run.places.len() + 1, run.bytes.into_iter().chain(bytes).sum());
         let key = (append.log.generation, group);
         self.others.extend(self.last.take_if(|(last, _)| *last != key));
+
         let (_, newest) =
             self.last.get_or_insert_with(|| (key, self.others.get(&key).copied().unwrap_or(self.all.len())));
         if !self.all.get(*newest).is_some_and(takes) {
             *newest = self.all.len();
             self.all.push(Run::default());
         }
+
         let Some(run) = self.all.get_mut(*newest) else { return };
         run.places.push(place);
         run.appends.push(append);
@@ -176,7 +178,10 @@ impl Records<'_> {
 
     /// A pipeline with a `key` is for the one request of that key.
     pub(super) fn pipeline_with(self, key: Option<IdempotencyKey>) -> Arc<ProducePipeline> {
-        let (retries, late_batches, reuses_sequences, cannot_retry) = Default::default();
+        let retries = Default::default();
+        let late_batches = Default::default();
+        let reuses_sequences = Default::default();
+        let cannot_retry = Default::default();
         let handle = self.to_handle();
         Arc::new(ProducePipeline { handle, retries, late_batches, reuses_sequences, cannot_retry, key })
     }
@@ -216,6 +221,7 @@ impl ProducePipeline {
         ) {
             return false;
         }
+
         let Some(acknowledged) = unanswered::forward(self.records(), log, records).boxed().await else {
             return false;
         };
@@ -270,11 +276,16 @@ impl ProducePipeline {
                 (checked, Box::pin(self.permits(transaction, stamps, deadline)).await)
             }
         };
-        let (mut checked, mut progress) = (checked.into_iter(), self.progress(batches.len()));
-        let (mut pending, mut runs) = (Vec::with_capacity(batches.len()), Runs::default());
+
+        let mut checked = checked.into_iter();
+        let mut progress = self.progress(batches.len());
+        let mut pending = Vec::with_capacity(batches.len());
+        let mut runs = Runs::default();
         let mut freshness = if self.cannot_retry() { Freshness::Awaited } else { Freshness::Unchecked };
+
         for (batch, route) in batches.into_iter().zip(routes) {
-            let (checked, attempt) = (route.to_verify().and_then(|_| checked.next()), batch.attempt());
+            let checked = route.to_verify().and_then(|_| checked.next());
+            let attempt = batch.attempt();
             let (log, target) = match route {
                 Route::Verify(log, group) | Route::Skip(log, group) => (
                     Some(log),
@@ -282,6 +293,7 @@ impl ProducePipeline {
                 ),
                 Route::Refuse(log, error) => (log, Err(error)),
             };
+
             if let (Some(_), Some(attempt)) = (transaction, attempt)
                 && !matches!(
                     target,
@@ -291,6 +303,7 @@ impl ProducePipeline {
             {
                 self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
+
             let produced = Produced { log, result: None, is_behind: false };
             let mut next = Pending {
                 records: batch.records,
@@ -300,6 +313,7 @@ impl ProducePipeline {
                 expected_end: None,
                 produced,
             };
+
             match target {
                 Ok((log, group, permit)) => {
                     let bytes = checked.as_ref().map(Checked::len);
@@ -319,6 +333,7 @@ impl ProducePipeline {
             }
             pending.push(next);
         }
+
         let mut in_flight = Vec::with_capacity(runs.all.len());
         let to_encrypt = records.encrypts().then(|| runs.all.iter().filter_map(|run| run.bytes).sum());
         for mut run in runs.all {
@@ -327,6 +342,7 @@ impl ProducePipeline {
             }
             in_flight.push(self.propose(&mut progress, run, deadline).await);
         }
+
         let protocol = transaction.map(|transaction| transaction.protocol);
         let completed = Arc::clone(self).complete(pending, in_flight, protocol, deadline);
         Box::pin(completed.inspect(|_| drop(shares)))
@@ -344,7 +360,8 @@ impl ProducePipeline {
         let Some(producer) = stamps.first().map(|(_, _, (stamp, _))| run(stamp)) else {
             return Default::default();
         };
-        let (context, transactions) = (self.records().context, self.records().transactions());
+        let context = self.records().context;
+        let transactions = self.records().transactions();
         let group_of = |log| context.attached().and_then(|handle| context.led_group(handle, log));
         let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, ..)| (*log, group_of(*log))).collect();
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
@@ -358,6 +375,7 @@ impl ProducePipeline {
                 return (groups.into_keys().map(|log| (log, Err(error.clone()))).collect(), Vec::new());
             }
         };
+
         let mut permits = coordinator.permits(Writer { id, producer, protocol }, led.logs, deadline).await;
         for (log, key, (stamp, count)) in stamps {
             let group = match groups.remove(&log) {
@@ -368,9 +386,11 @@ impl ProducePipeline {
                 }
                 None => continue,
             };
+
             let Some(Ok(permit)) = permits.get(&log) else { continue };
             // The check refuses the batch if the time has passed.
             context.effects().by(deadline, self.late_batches.settled(key)).await;
+
             let fit = || Fit::of(&coordinator.node, log, context.owner, &stamp, count);
             let is_exempt = || {
                 self.reuses_sequences.load(Ordering::Relaxed)
@@ -381,6 +401,7 @@ impl ProducePipeline {
                 // A retry of an older epoch may share the request with a new batch. Alone, it gets its own answer.
                 false => Err(TransactionRefusal::Finished),
             };
+
             if let Err(refusal) = checked {
                 permits.insert(log, Err(refusal.into()));
             }
@@ -390,12 +411,14 @@ impl ProducePipeline {
 
     /// Makes all checks that do not need the records of a batch. Those of a channel are made once for its consecutive batches.
     fn routes(&self, batches: &[PartitionBatch<'_>]) -> Vec<Route> {
-        let (records, mut seen) = (self.records(), BTreeSet::new());
-        let (mut routes, has_several) = (Vec::with_capacity(batches.len()), batches.len() > 1);
+        let records = self.records();
+        let mut seen = BTreeSet::new();
+        let mut routes = Vec::with_capacity(batches.len());
+        let has_several = batches.len() > 1;
         for batches in batches.chunk_by(|one, next| one.channel == next.channel) {
             let Some(first) = batches.first() else { continue };
-            let (channel, mut may_write) =
-                (records.channels().find_channel(first.channel, Operation::Write), None);
+            let channel = records.channels().find_channel(first.channel, Operation::Write);
+            let mut may_write = None;
             let mut route = |batch: &PartitionBatch<'_>| {
                 let channel = channel.as_ref().map_err(Clone::clone)?;
                 let log = channel.log(batch.partition)?;
@@ -413,6 +436,7 @@ impl ProducePipeline {
                     Route::Skip(log, group)
                 })
             };
+
             routes.extend(
                 batches.iter().map(|batch| route(batch).unwrap_or_else(|error| Route::Refuse(None, error))),
             );
@@ -422,21 +446,23 @@ impl ProducePipeline {
 
     /// Waits for space, and proposes the run.
     async fn propose(&self, progress: &mut Progress, run: Run, deadline: Deadline) -> InFlight {
-        let (Run { places, appends, bytes }, records) = (run, self.records());
+        let Run { places, appends, bytes } = run;
+        let records = self.records();
         if let Some(bytes) = bytes
             && !records.wait_for_space(progress, bytes, deadline).await
         {
             return (places, Results::Late);
         }
         if let (true, Ok(node)) = (progress.has_no_timeout(), records.context.attached()) {
-            let (mut progress, within) = (progress.clone(), records.context.limits().request);
+            let mut progress = progress.clone();
+            let within = records.context.limits().request;
             let key = appends.first().and_then(|first| unanswered::AppliedKey::of(node, first));
             let barrier = move || async move {
                 node.barrier(within).await && key.is_some_and(|key| key.is_newest(node))
             };
             let propose = move || {
-                let (submitted, handle) =
-                    (records.submit_run(&mut progress, appends.clone()), records.to_handle());
+                let submitted = records.submit_run(&mut progress, appends.clone());
+                let handle = records.to_handle();
                 async move { handle.records().appended_alone(submitted).await }.boxed()
             };
             let taken = unanswered::append(records.context.effects(), propose, barrier);
@@ -455,7 +481,9 @@ impl ProducePipeline {
         let is_refused = |(_, batch): &(usize, &Pending)| batch.produced.result.is_some();
         let refused: Vec<_> = batches.iter().enumerate().filter(is_refused).map(|(place, _)| place).collect();
         // No partition waits for the second outcome of another one before it resumes.
-        let (mut progress, mut resumed) = (self.progress(batches.len()), Vec::new());
+        let mut progress = self.progress(batches.len());
+        let mut resumed = Vec::new();
+
         for run in runs {
             for place in self.take_results(run, &mut batches, deadline).await {
                 if let Some(batch) = batches.get_mut(place)
@@ -465,14 +493,17 @@ impl ProducePipeline {
                 }
             }
         }
+
         for place in refused {
             if let Some(batch) = batches.get_mut(place) {
                 self.settle(batch, protocol);
             }
         }
+
         for run in resumed {
             self.take_results(run, &mut batches, deadline).await;
         }
+
         let mut leader_by = None;
         for Pending { attempt, produced, .. } in &mut batches {
             match &mut produced.result {
@@ -495,6 +526,7 @@ impl ProducePipeline {
             Results::Unanswered(result) => vec![Some(result.await)],
             Results::Late => vec![None; places.len()],
         };
+
         for (place, result) in places.iter().zip(results) {
             if let Some(batch) = batches.get_mut(*place) {
                 batch.produced.result = result;
@@ -521,10 +553,12 @@ impl ProducePipeline {
             };
             self.late_batches.settle(attempt.stream(), attempt.sequence, fate);
         }
+
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.records().context.may_write()));
         let order = if seeded!(ResumeWithAnyBatch) { order.map(|_| Order::Oldest) } else { order };
         *is_behind = order == Some(Order::Behind);
+
         let Some(Err(BrokerError::UnknownProducer { producer, found })) = *result else { return false };
         // Each of its transactions has a new epoch, and so begins at sequence 0.
         if protocol == Some(Protocol::New) {
@@ -542,10 +576,12 @@ impl ProducePipeline {
         progress: &mut Progress,
         deadline: Deadline,
     ) -> Option<InFlight> {
-        let (log, resuming) = (batch.produced.log?, batch.attempt.map(|attempt| attempt.producer));
+        let log = batch.produced.log?;
+        let resuming = batch.attempt.map(|attempt| attempt.producer);
         let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop()?;
         let bytes = Some(checked.len());
-        let (group, permit) = (batch.group, batch.permit.take());
+        let group = batch.group;
+        let permit = batch.permit.take();
         let appends = vec![Append {
             group,
             resuming,

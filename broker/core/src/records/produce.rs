@@ -88,8 +88,9 @@ impl Records<'_> {
         if self.encrypts() {
             self.prepare_encryption(&mut run, batch.len(), self.context.deadline()).await;
         }
-        let (result, handle) =
-            (self.acknowledge(self.submit_run(&mut Progress::single(), run)), self.to_handle());
+
+        let result = self.acknowledge(self.submit_run(&mut Progress::single(), run));
+        let handle = self.to_handle();
         Box::pin(async move {
             let mut result = result.await;
             handle.records().confirm_plain_attempt(log, &batch, None, &mut result);
@@ -148,12 +149,14 @@ impl Records<'_> {
 
     /// Waits for the outcomes of a run, confirms its duplicates, and counts its batches. Returns one result for each, in order.
     pub(super) async fn appended(self, submitted: Submitted, deadline: Deadline) -> Vec<ResultInTime> {
-        let (Submitted { batches, at, proposals }, effects) = (submitted, self.context.effects());
+        let Submitted { batches, at, proposals } = submitted;
+        let effects = self.context.effects();
         let outcomes = match proposals {
             Some((_, proposals)) => proposals.outcomes(deadline.0.saturating_sub(effects.now())).await,
             None => Vec::new(),
         };
-        let (mut outcomes, took) = (outcomes.into_iter(), effects.now().saturating_sub(at));
+        let mut outcomes = outcomes.into_iter();
+        let took = effects.now().saturating_sub(at);
         let mut retries = Vec::new();
         let result = |(place, batch)| match batch {
             Ok(proposed) => {
@@ -167,6 +170,7 @@ impl Records<'_> {
             }
             Err(error) => Some(Err(error)),
         };
+
         let mut results: Vec<_> = batches.into_iter().enumerate().map(result).collect();
         for (place, Proposed { log, plain, .. }, applied) in retries {
             let judged = match plain {
@@ -196,6 +200,7 @@ impl Records<'_> {
             let group = self.context.led_group(self.context.attached()?, log)?;
             return Err(ProposeError::NotReady { group }.into());
         }
+
         let result = outcome.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
         #[cfg(feature = "traces")]
         self.trace_append(log, records, wide(bytes), took, &result);
@@ -243,7 +248,8 @@ impl Records<'_> {
             return error;
         };
         let Ok(handle) = self.context.attached() else { return error };
-        let (effects, here) = (self.context.effects(), self.context.node());
+        let effects = self.context.effects();
+        let here = self.context.node();
         let leader = next_leader(effects, deadline, here, group, handle.watch_statuses()).await;
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
@@ -260,16 +266,21 @@ impl Records<'_> {
             if group.is_some_and(|group| group != to.group) {
                 return Err(ProposeError::NoLeader { group: to.group }.into());
             }
+
             let source = if key.is_some() { BatchSource::Repeatable } else { BatchSource::Producer };
             let batch = self.permitted(to, batch, source)?;
             let plain = batch.producer().map(|_| batch.bytes().clone());
-            let (records, batch) = (u64::from(batch.count()), to.encryptor.stored(batch, encrypted)?);
-            let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
+            let records = u64::from(batch.count());
+            let batch = to.encryptor.stored(batch, encrypted)?;
+            let handle = self.context.attached()?;
+            let append_time = to.append_time;
+            let owner = self.context.owner;
             let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
             let is_met_now = |end: &Offset| {
                 seeded!(ConditionAtProposal)
                     && handle.readers().reader(log).is_some_and(|read| read.end() == *end)
             };
+
             if let Some(end) = expected_end.filter(|end| !is_met_now(end)) {
                 debug_assert!(permit.is_none(), "a batch of a transaction has no condition");
                 let key = key.as_deref().copied();
@@ -280,6 +291,7 @@ impl Records<'_> {
                 let command = Command::AppendOnce { log, append_time, owner, key: *key, batch };
                 return Ok(Prepared { command, records, plain });
             }
+
             let command = match (permit, resumes) {
                 (Some(permit), resumes) => {
                     Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
@@ -306,6 +318,7 @@ impl Records<'_> {
         if handle.readers().apply_version(group) >= OWNERS_VERSION {
             return Ok(true);
         }
+
         let must_wait = expects_owners(&handle.catalogue(), group)
             && !self.context.may(Operation::Alter, ResourceKind::Cluster, "");
         if must_wait { Err(ProposeError::NotReady { group }) } else { Ok(false) }
@@ -318,7 +331,8 @@ impl Records<'_> {
         run: impl IntoIterator<Item = (LogId, B)>,
         prepare: impl Fn(&Destination, LogId, B) -> Result<Prepared, BrokerError>,
     ) -> Submitted {
-        let (at, mut run) = (self.context.effects().now(), run.into_iter().peekable());
+        let at = self.context.effects().now();
+        let mut run = run.into_iter().peekable();
         let to = match run.peek().map(|(log, _)| self.destination(*log)) {
             Some(Ok(to)) => to,
             Some(Err(error)) => {
@@ -326,6 +340,7 @@ impl Records<'_> {
             }
             None => return Submitted { batches: Vec::new(), at, proposals: None },
         };
+
         let mut commands = Vec::with_capacity(run.size_hint().0);
         let check = |(log, batch)| {
             let Prepared { command, records, plain } = prepare(&to, log, batch)?;
@@ -333,6 +348,7 @@ impl Records<'_> {
             commands.push(command);
             Ok(Proposed { log, records, bytes, plain })
         };
+
         let mut batches: Vec<_> = run.map(check).collect();
         let bytes = batches.iter().flatten().map(|proposed| proposed.bytes).sum();
         let proposals = (!commands.is_empty()).then(|| self.propose(progress, to.group, commands, bytes));
@@ -371,10 +387,13 @@ impl Records<'_> {
         if frees_space {
             progress.admission = Admission::FreesSpace;
         }
+
         let submitted = self.submit(&mut progress, [(log, batch)], |to, log, batch| {
             let batch = self.permitted(to, batch, BatchSource::Letters { exceeds_limit })?;
-            let (records, batch) = (u64::from(batch.count()), to.encryptor.stored(batch, None)?);
-            let (append_time, owner) = (to.append_time, self.context.owner);
+            let records = u64::from(batch.count());
+            let batch = to.encryptor.stored(batch, None)?;
+            let append_time = to.append_time;
+            let owner = self.context.owner;
             let command = Command::AppendAs { log, append_time, owner, resumes: None, batch };
             Ok(Prepared { command, records, plain: None })
         });
@@ -512,14 +531,17 @@ mod tests {
         let shown = watch::Sender::new(led_by(None));
         let asked = tokio::spawn(ask(shown.subscribe()));
         tokio::task::yield_now().await;
+
         let started = Instant::now();
         shown.send_replace(led_by(Some(7)));
         assert_eq!(asked.await.unwrap(), Some(NodeId(7)));
         assert_eq!(started.elapsed(), Duration::ZERO, "at once");
+
         // Nobody takes over, or this node leads again: the client hears that soon, too.
         shown.send_replace(led_by(None));
         assert_eq!(ask(shown.subscribe()).await, None);
         assert_eq!(started.elapsed(), NEXT_LEADER_WAIT);
+
         let asked = tokio::spawn(ask(shown.subscribe()));
         tokio::task::yield_now().await;
         shown.send_replace(led_by(Some(0)));

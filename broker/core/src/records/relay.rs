@@ -67,8 +67,10 @@ impl Records<'_> {
         parts: &[Part],
     ) -> Vec<(Partition, PartResult)> {
         let effects = self.context.effects();
-        let (deadline, mut done) = (effects.after(RETRIES_MAX), Vec::with_capacity(parts.len()));
+        let deadline = effects.after(RETRIES_MAX);
+        let mut done = Vec::with_capacity(parts.len());
         let mut open: Vec<(Option<NodeId>, Part)> = parts.iter().map(|part| (None, part.clone())).collect();
+
         // It gets the parts without a known leader. The members take turns, because another one may know it.
         let mut guess = self.context.node();
         loop {
@@ -77,10 +79,12 @@ impl Records<'_> {
                 let leader = named.or_else(|| self.likely_leader(LogId { generation, partition: part.0 }));
                 by_node.entry(leader.unwrap_or(guess)).or_default().push(part);
             }
+
             let mut sent = Vec::with_capacity(by_node.len());
             for (node, parts) in &by_node {
                 sent.push(self.send_parts(*node, generation, terms, parts));
             }
+
             let answers = join_all(sent).await;
             let may_repeat = !effects.has_passed(deadline) && !self.context.is_stopping();
             for (parts, answer) in by_node.into_values().zip(answers) {
@@ -92,6 +96,7 @@ impl Records<'_> {
                     }
                 }
             }
+
             if open.is_empty() {
                 return done;
             }
@@ -119,13 +124,16 @@ impl Records<'_> {
                 .await
                 .map_err(|error| error.reply());
         }
-        let (turns, deadline) = (self.shared.relaying.to(node), self.context.effects().after(RETRIES_MAX));
+
+        let turns = self.shared.relaying.to(node);
+        let deadline = self.context.effects().after(RETRIES_MAX);
         let turn = self.context.turn(&turns, deadline).await;
         let _turn = turn.ok_or_else(|| not_ready!("the connection to node {node}").reply())?;
         let batches = parts.iter().map(|(partition, batch)| (*partition, batch.to_vec())).collect();
         let Terms { key, expected_end } = terms;
         let request = typed::append(AppendRequest { generation, key, expected_end, batches });
         let results = self.forwarder().ask_at_once(node, request).await?;
+
         if results.len() != parts.len() {
             return Err(BrokerError::NoAnswer { node, what: "Append" }.reply());
         }
@@ -160,6 +168,7 @@ impl Records<'_> {
         };
         let mut results = self.propose_parts(first, Terms { key: stored, ..terms }, parts).await?;
         let is_reused = |result: &Proposed| matches!(result, Err(BrokerError::KeyReused { .. }));
+
         if results.iter().any(is_reused) {
             Box::pin(self.repeat_as_first_attempt(first, terms, parts, &mut results)).await;
         }
@@ -184,6 +193,7 @@ impl Records<'_> {
                 parts.iter().cloned().zip(results.iter_mut()).filter(|(_, result)| **result == refusal);
             let (parts, slots): (Vec<_>, Vec<_>) = refused.unzip();
             let repeated = self.propose_parts(first, Terms { key: Some(key), ..terms }, &parts).await;
+
             for (slot, result) in
                 slots.into_iter().zip(repeated.unwrap_or_else(|error| vec![Err(error); parts.len()]))
             {
@@ -204,6 +214,7 @@ impl Records<'_> {
         {
             return Ok(vec![self.propose_key(first, key).await]);
         }
+
         let catalogue = self.context.open()?.catalogue();
         let channel =
             catalogue.channel_of(first.generation).ok_or_else(|| place::unknown(&catalogue, first))?;
@@ -214,6 +225,7 @@ impl Records<'_> {
             condition: terms.expected_end.map(Condition::EndsAt),
             refusal: None,
         };
+
         let batches = parts.iter().map(batch).collect();
         let produced =
             self.pipeline_with(terms.key).produce(None, batches, self.context.limits().request).await.await;
@@ -231,6 +243,7 @@ impl Records<'_> {
         let proposed =
             self.propose(&mut Progress::single(), group, vec![command], size_of::<IdempotencyKey>())?;
         let outcome = proposed.outcomes(self.context.limits().request).await.pop().flatten();
+
         match outcome.unwrap_or(Err(ProposeError::MayHaveCommitted { group }))? {
             Outcome::KeyReserved { partitions } => Ok(AppendedPart::Reserved { partitions }),
             outcome => {

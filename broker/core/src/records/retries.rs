@@ -39,8 +39,10 @@ impl Attempt {
         if matches!(topic, ChannelRef::Name(name) if name.len() > CHANNEL_NAME_BYTES_MAX) {
             return None;
         }
+
         let header = BatchHeader::parse(batch).ok().filter(|header| header.producer_id >= 0)?;
-        let (producer, mut key) = (ProducerId(header.producer_id), DefaultHasher::new());
+        let producer = ProducerId(header.producer_id);
+        let mut key = DefaultHasher::new();
         (topic, partition, producer).hash(&mut key);
         Some(Self {
             producer,
@@ -87,6 +89,7 @@ impl Retries {
         if may_write || last.is_some() {
             refused.put(attempt.key, attempt);
         }
+
         match last {
             Some(last) if last.epoch == attempt.epoch => {
                 let went_back = last.sequence.wrapping_sub(attempt.sequence) & HALF == 0;

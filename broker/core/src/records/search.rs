@@ -64,6 +64,7 @@ impl Records<'_> {
             }
             known => known?.max(named.unwrap_or(0)),
         };
+
         self.context.note_fetch(search.generation);
         matcher::check(&search.filter)?;
         if search.count > FOUND_RECORDS_MAX
@@ -73,6 +74,7 @@ impl Records<'_> {
                 "a page has at most {FOUND_RECORDS_MAX} records, and needs a valid position"
             ));
         }
+
         let mut merge = Merge::new(search, &self.find_bounds(search, partitions).await);
         let mut scans = merge.next_scans();
         if !scans.is_empty() {
@@ -84,6 +86,7 @@ impl Records<'_> {
                 for (node, scan) in &mut scans {
                     scan.filter.raw |= raw_nodes.contains(node);
                 }
+
                 let asked = scans
                     .into_iter()
                     .map(|(node, scan)| async move { (scan.log.partition, self.scan_on(node, scan).await) });
@@ -92,6 +95,7 @@ impl Records<'_> {
                     if self.context.effects().has_passed(deadline) { Vec::new() } else { merge.next_scans() };
             }
         }
+
         // The channel may have been deleted meanwhile, or the permission withdrawn.
         self.readable_partitions(log)?;
         let mut page = SearchPage { has_schemas: self.shared.schemas.lock().is_some(), ..merge.finish() };
@@ -102,6 +106,7 @@ impl Records<'_> {
                 reason: ErrorText::of(&not_ready!("the meta group, which knows all partitions,")),
             });
         }
+
         let records_out = wide(page.records.len());
         let bytes_out = wide(page.records.iter().map(|found| found.record.bytes()).sum());
         self.shared.traffic.count(log.generation, Traffic { records_out, bytes_out, ..Traffic::default() });
@@ -140,6 +145,7 @@ impl Records<'_> {
                 answered => answered,
             }
         });
+
         match self.context.effects().timeout(SCAN_WAIT_MAX, asked).await {
             Ok(answer) => answer.map_err(|error| ErrorText::of(&error)),
             Err(_) => Err(ErrorText::of(&not_ready!("log {log} on node {node}, or its archive,"))),

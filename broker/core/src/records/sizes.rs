@@ -34,6 +34,7 @@ impl Records<'_> {
             let here = logs.filter_map(|(log, _)| Some((log.partition, handle.reader(log)?)));
             readers.extend(here.map(|(partition, reader)| (channel.name.clone(), partition, reader)));
         }
+
         readers.sort_unstable_by(|left, right| (&left.0, left.1).cmp(&(&right.0, right.1)));
         let busy = || not_ready!("the sizes of logs");
         let turn =

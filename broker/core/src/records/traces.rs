@@ -71,7 +71,9 @@ impl Records<'_> {
         {
             return;
         }
-        let (catalogue, client) = (handle.catalogue(), self.context.principal.as_ref());
+
+        let catalogue = handle.catalogue();
+        let client = self.context.principal.as_ref();
         let channel = catalogue.channel_of(log.generation);
         let group = channel.and_then(|channel| channel.group(log.partition));
         let channel = channel.map(|channel| channel.name.as_str());

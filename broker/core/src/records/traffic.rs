@@ -45,6 +45,7 @@ impl Meters {
         for gone in totals.keys().filter(|generation| !exists(**generation)) {
             self.totals.lock().remove(gone);
         }
+
         let mut copies = self.copies.lock();
         copies.push_back((now, totals));
         if copies.len() > COPIES_MAX {
@@ -99,11 +100,13 @@ mod tests {
 
     #[test]
     fn a_rate_ends_15_s_after_the_traffic_and_a_deleted_channel_is_forgotten() {
-        let (meters, at) = (Meters::new(Duration::ZERO), Duration::from_secs);
+        let meters = Meters::new(Duration::ZERO);
+        let at = Duration::from_secs;
         meters.count(ORDERS, records(1_000));
         meters.count(AUDIT, records(1));
         meters.sample(at(5), |_| true);
         assert_eq!(meters.rates(at(10)), [(ORDERS, records(100)), (AUDIT, records(1))]);
+
         meters.sample(at(10), |generation| generation == ORDERS);
         assert_eq!(meters.rates(at(10)), [(ORDERS, records(100))]);
         meters.sample(at(15), |_| true);

@@ -70,6 +70,7 @@ pub(super) async fn append<T: Send + 'static, F: Future<Output = bool>>(
         } else {
             Some(outcome.as_mut().await)
         };
+
         match known {
             None => return outcome,
             Some(Err(BrokerError::Propose(ProposeError::Busy { .. }))) => {}

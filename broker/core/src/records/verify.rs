@@ -25,12 +25,14 @@ impl Records<'_> {
             // After a restart a replica applies its last entries again.
             return Err(not_ready!("offset {from} of log {log}"));
         }
+
         let verify = move || {
             let verified = reader.verify(from, PIECE_BYTES);
             // The read holds the permit, because it goes on even if the client has gone.
             drop(turn);
             verified.map(|verified| (verified, reader.end()))
         };
+
         let (verified, high_watermark) = self.read_log(log, verify).await?;
         let bad = verified.bad.into_iter().map(|bad| BadRange {
             start: bad.offsets.start,
@@ -38,6 +40,7 @@ impl Records<'_> {
             refused: bad.refused,
         });
         let Verified { next, bytes, contents, compacted: (keys, tombstones), dropped_offsets, .. } = verified;
+
         // Only replicas that have reached the goal must be equal.
         let goal = self.context.open()?.compaction_goal(log).unwrap_or_default();
         let has_reached = keys == goal.keys && tombstones == goal.tombstones;

@@ -60,8 +60,9 @@ impl Records<'_> {
     #[must_use]
     pub fn watch<K>(self) -> LogWatch<K> {
         let ready = Arc::new(Ready { keys: Mutex::default(), added: Notify::new() });
-        let (now, idle, leaders) =
-            (self.context.effects().after(Duration::ZERO), BTreeMap::new(), Vec::new());
+        let now = self.context.effects().after(Duration::ZERO);
+        let idle = BTreeMap::new();
+        let leaders = Vec::new();
         let context = Arc::clone(self.context);
         LogWatch { context, idle, ready, catalogue: None, leaders, idle_until: now, wait_until: now }
     }
@@ -74,7 +75,8 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
         let Some(reader) = self.context.attached().ok().and_then(|handle| handle.reader(log)) else {
             return false;
         };
-        let (ready, woken) = (Arc::clone(&self.ready), key.clone());
+        let ready = Arc::clone(&self.ready);
+        let woken = key.clone();
         let wake = move || {
             ready.keys.lock().insert(woken);
             ready.added.notify_one();
@@ -111,17 +113,21 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
 
     fn has_changed(&mut self) -> bool {
         let Ok(handle) = self.context.open() else { return true };
-        let (catalogue, statuses, effects) =
-            (handle.catalogue(), handle.group_status(), self.context.effects());
+        let catalogue = handle.catalogue();
+        let statuses = handle.group_status();
+        let effects = self.context.effects();
         let leaders = || statuses.iter().map(|status| (status.group, status.term, status.leader));
+
         if self.knows(&catalogue)
             && leaders().eq(self.leaders.iter().copied())
             && !effects.has_passed(self.idle_until)
         {
             return false;
         }
-        (self.catalogue, self.leaders, self.idle_until) =
-            (Some(catalogue), leaders().collect(), effects.after(IDLE_MAX));
+
+        self.catalogue = Some(catalogue);
+        self.leaders = leaders().collect();
+        self.idle_until = effects.after(IDLE_MAX);
         true
     }
 
@@ -151,6 +157,7 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
         if effects.has_passed(self.wait_until) {
             return false;
         }
+
         let Ok(mut catalogue) = self.context.open().map(NodeHandle::watch_catalogue) else { return false };
         let changed = async { catalogue.wait_for(|now| !self.knows(now)).await.is_ok() };
         tokio::select! {
@@ -180,6 +187,7 @@ mod tests {
             replicas: None,
             segment_bytes: None,
         };
+
         let generation = broker.channels().create_channel(new("orders")).await.unwrap().generation;
         let mut watch = broker.records().watch();
         assert!(watch.take_due().is_empty());

@@ -130,10 +130,12 @@ impl ZoneReads {
         if catalogue.zone_of(records.context.node()) == Some(zone) {
             return self.follow(records, handle, &reads).await;
         }
+
         if self.referrals.len() >= REFERRALS_MAX {
             let now = records.context.effects().now();
             self.referrals.retain(|_, referral| now < referral.kept_until());
         }
+
         let mut followers = BTreeMap::new();
         let find = |group| follower_in(handle, &catalogue, group, zone).filter(|node| has_address(*node));
         let mut refer = |(read, group): &(ReadFrom, Option<GroupId>)| {
@@ -152,17 +154,21 @@ impl ZoneReads {
         isolation: Isolation,
         node: NodeId,
     ) -> Option<Source> {
-        let (effects, reader) = (records.context.effects(), handle.reader(read.log)?);
+        let effects = records.context.effects();
+        let reader = handle.reader(read.log)?;
         // Before the high watermark, so that it is never above it.
         let last_stable_offset = reader.stable_end();
-        let (log_start, high_watermark) = (handle.log_start(read.log)?, reader.end());
+        let log_start = handle.log_start(read.log)?;
+        let high_watermark = reader.end();
         if !(log_start.max(reader.start())..=high_watermark).contains(&read.offset) {
             return None;
         }
+
         let last = self.referrals.get(&read.log).copied();
         if last.is_none() && self.referrals.len() >= REFERRALS_MAX {
             return None;
         }
+
         let end = if isolation == Isolation::Committed { last_stable_offset } else { high_watermark };
         let next = Referral::after(last, read.offset, end, effects.now());
         self.referrals.insert(read.log, next);
@@ -184,6 +190,7 @@ impl ZoneReads {
             *groups.entry(group).or_default() |=
                 handle.reader(read.log).is_none_or(|log| log.end() < read.offset);
         }
+
         self.current.retain(|_, until| !effects.has_passed(*until));
         let proven = &self.current;
         let checks = groups.into_iter().map(|(group, is_ahead)| async move {
@@ -199,6 +206,7 @@ impl ZoneReads {
             }
             Some((group, until.unwrap_or_else(|| effects.after(CURRENT_FOR))))
         });
+
         let current: BTreeMap<GroupId, Deadline> = join_all(checks).await.into_iter().flatten().collect();
         let source = |(read, group): &(ReadFrom, Option<GroupId>)| {
             let serves =

@@ -42,6 +42,7 @@ impl Settings<'_> {
         for key in set.iter().map(|(key, _)| key).chain(unset) {
             local.check_key(key).map_err(|reason| self.shared.unusable(reason))?;
         }
+
         let catalogue = self.current_catalogue().await?;
         let mut values = catalogue.cluster_settings().set().clone();
         values.retain(|key, _| !unset.contains(key));
@@ -57,7 +58,8 @@ impl Settings<'_> {
     }
 
     async fn current_catalogue(self) -> Result<Arc<Catalogue>, BrokerError> {
-        let (effects, handle) = (self.context.effects(), self.context.open()?);
+        let effects = self.context.effects();
+        let handle = self.context.open()?;
         let deadline = effects.after(self.context.retry_time());
         while !self.context.catch_up_catalogue().await {
             if effects.has_passed(deadline) {
@@ -90,7 +92,9 @@ impl Settings<'_> {
         if !fit_into_entry(values) {
             return Err(Refusal::TooLarge.into());
         }
-        let (local, settings) = (self.shared.local()?, catalogue.cluster_settings());
+
+        let local = self.shared.local()?;
+        let settings = catalogue.cluster_settings();
         let over = settings.over_file(&local.file(), values);
         for section in Section::changed(settings.set(), values) {
             local.resolve(section, &over).map_err(|reason| self.shared.unusable(reason))?;
@@ -117,10 +121,12 @@ impl Settings<'_> {
             // A probe that stays does no harm.
             drop(self.context.effects().timeout(SILENCE_MAX, store.delete(&shared_probe(token))).await);
         }
+
         let passed = passed?;
         if passed.iter().any(|trial| trial.leaves_archive) {
             check_all_groups(&self.context.open()?.catalogue(), &passed)?;
         }
+
         let set = MetaCommand::ChangeSettings(SettingsChange::Set { token, values });
         match self.context.change_catalogue(set).await {
             Ok(_) => Ok(()),
@@ -140,6 +146,7 @@ impl Settings<'_> {
         if !is_new_directory(settings.set(), values) {
             return Ok(None);
         }
+
         let local = self.shared.local()?;
         let opened = local.open_store(&settings.over_file(&local.file(), values));
         let Some(store) = opened.map_err(|reason| self.shared.unusable(reason))? else { return Ok(None) };
@@ -157,12 +164,17 @@ impl Settings<'_> {
         values: &Values,
     ) -> Result<Vec<PassedTrial>, BrokerError> {
         let effects = self.context.effects();
-        let (deadline, mut silence_ends) = (effects.after(TRIAL_MAX), effects.after(SILENCE_MAX));
+        let deadline = effects.after(TRIAL_MAX);
+        let mut silence_ends = effects.after(SILENCE_MAX);
         loop {
-            let (mut nodes, connected) = (members(catalogue), self.context.connected());
+            let mut nodes = members(catalogue);
+            let connected = self.context.connected();
             nodes.retain(|node| connected.contains(node));
+
             let answers = join_all(nodes.iter().map(|node| self.ask_to_try(*node, token, values))).await;
-            let (mut passed, mut awaited, mut silent) = (Vec::new(), None, None);
+            let mut passed = Vec::new();
+            let mut awaited = None;
+            let mut silent = None;
             for (node, answer) in nodes.into_iter().zip(answers) {
                 match answer {
                     Ok(Some(trial)) => passed.push(trial),
@@ -173,9 +185,11 @@ impl Settings<'_> {
                     Err(reply) => silent = Some(format!("node {node} does not answer ({})", reply.message)),
                 }
             }
+
             if silent.is_none() {
                 silence_ends = effects.after(SILENCE_MAX);
             }
+
             let Some(reason) = silent.or(awaited) else { return Ok(passed) };
             if effects.has_passed(deadline.min(silence_ends)) {
                 return Err(Refusal::Incomplete { reason }.into());

@@ -33,7 +33,9 @@ impl Shared {
         let of_file = |section| (section, local.resolve(section, &Values::new()));
         self.applied.lock().sections.extend(Section::ALL.map(of_file));
         self.apply(&handle, local.as_ref());
-        let (shared, local) = (Arc::clone(self), Arc::clone(self.local.get_or_init(|| Arc::clone(local))));
+
+        let shared = Arc::clone(self);
+        let local = Arc::clone(self.local.get_or_init(|| Arc::clone(local)));
         self.own.effects().executor.spawn(Box::pin(async move {
             tokio::select! {
                 biased;
@@ -69,6 +71,7 @@ impl Shared {
         let over = settings.over_file(&local.file(), settings.set());
         let before = self.applied.lock().clone();
         let mut applied = Applied { revision: settings.revision(), ..Applied::default() };
+
         for section in Section::ALL {
             let values = local.resolve(section, &over).and_then(|values| {
                 if !before.has(section, &values) {
@@ -83,6 +86,7 @@ impl Shared {
             }
             applied.sections.insert(section, values);
         }
+
         handle.note_settings_applied(applied.revision);
         *self.applied.lock() = applied;
     }
@@ -96,6 +100,7 @@ impl Shared {
                 catalogue.cluster_settings().over_file(&file, catalogue.cluster_settings().set())
             };
             let mut lacking = BTreeMap::new();
+
             for section in Section::ALL {
                 if let Err(reason) = local.check_secret(section, &over).await {
                     lacking.insert(section, reason);
@@ -106,7 +111,8 @@ impl Shared {
     }
 
     async fn keep_proposing(&self, handle: &NodeHandle, file: Values) {
-        let (effects, giver) = (self.own.effects(), handle.identity().incarnation);
+        let effects = self.own.effects();
+        let giver = handle.identity().incarnation;
         // The trial of the last look, and when this node saw it first.
         let mut seen: Option<(u64, Duration)> = None;
         loop {
@@ -114,6 +120,7 @@ impl Shared {
             if fit_into_entry(&file) && catalogue.lacks_file(giver, &file) {
                 self.propose(SettingsChange::ShareFile { giver, values: file.clone() }).await;
             }
+
             let trial = catalogue.cluster_settings().trial();
             self.forget_ended_trial(handle);
             seen =
@@ -124,6 +131,7 @@ impl Shared {
             {
                 self.propose(SettingsChange::CancelTrial { token }).await;
             }
+
             drop(catalogue);
             effects.sleep(LOOK_EVERY).await;
         }

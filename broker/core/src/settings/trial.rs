@@ -85,18 +85,22 @@ impl Shared {
         token: u64,
         values: &Values,
     ) -> Result<Option<PassedTrial>, BrokerError> {
-        let (handle, effects) = (self.own.open()?.clone(), self.own.effects());
+        let handle = self.own.open()?.clone();
+        let effects = self.own.effects();
         let local = Arc::clone(self.local()?);
         let catalogue = handle.catalogue();
         let settings = catalogue.cluster_settings();
+
         // A node that does not know the trial yet may still remove records.
         if settings.trial() != Some(token) || self.applied.lock().revision != settings.revision() {
             return Err(not_ready!("this trial, which another change may have ended,"));
         }
+
         let mut last = self.trial.lock();
         last.take_if(|trial| trial.token != token);
         let trial = last.get_or_insert_with(|| {
-            let (shared, over) = (Arc::clone(self), settings.over_file(&local.file(), values));
+            let shared = Arc::clone(self);
+            let over = settings.over_file(&local.file(), values);
             let sections = Section::changed(settings.set(), values);
             let probe = is_new_directory(settings.set(), values).then(|| shared_probe(token));
             let task = async move {
@@ -106,6 +110,7 @@ impl Shared {
                     tried = shared.try_sections(&handle, local.as_ref(), &sections, &over, probe.as_deref()) => tried,
                 }
             };
+
             Trial {
                 token,
                 asked_at: Duration::ZERO,
@@ -161,6 +166,7 @@ impl Shared {
         if url == present {
             return Ok(PassedTrial { leaves_archive: false, checked });
         }
+
         let store = local.open_store(over).map_err(|reason| self.unusable(reason))?;
         if let Some(store) = &store {
             let random = self.random()?;
@@ -171,6 +177,7 @@ impl Shared {
                 self.within_time(Section::Archive, find_probe(store.as_ref(), url, name)).await?;
             }
         }
+
         match handle.check_next_archive(store, &checked).await {
             Ok(()) => Ok(PassedTrial { leaves_archive: !present.is_empty(), checked }),
             Err(UnfitArchive::Unknown(reason)) => Err(Refusal::Incomplete { reason }),

@@ -151,7 +151,8 @@ fn denied<T>(name: &'static str, needs: Needs, result: &Result<T, BrokerError>) 
 
 /// Calls that read. Each says whether it was denied, or returned nothing.
 async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried> {
-    let (records, channels) = (broker.records(), broker.channels());
+    let records = broker.records();
+    let channels = broker.channels();
     let fetches = [LogFetch {
         log,
         offset: Offset(0),
@@ -159,6 +160,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         any_replica: false,
         isolation: Default::default(),
     }];
+
     let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
     let fetched = records.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
     let committed = records
@@ -222,7 +224,9 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
 
 /// The requests of [`Broker::transactions`], and the native ones of consumer groups. None of them finds anything.
 async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
-    let (of, session, run) = (broker.transactions(), TransactionSession::default(), ProducerEpoch::default());
+    let of = broker.transactions();
+    let session = TransactionSession::default();
+    let run = ProducerEpoch::default();
     let native = async |request| broker.answer(Request::Transactions(request)).await;
     let abort_copied = TransactionRequest::AbortCopied { log, producer: run.id };
     let describe = ConsumerRequest::Describe { name: "billing".to_owned() };
@@ -246,13 +250,16 @@ async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
 }
 
 fn backup_step() -> BackupStep {
-    let (name, channels, saved) = ("monday".to_owned(), Vec::new(), Vec::new());
+    let name = "monday".to_owned();
+    let channels = Vec::new();
+    let saved = Vec::new();
     BackupStep { name, token: 1, channels, reads_back: false, group: GROUP, saved }
 }
 
 /// Calls that change something, the deletion last.
 async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
-    let (channels, cluster) = (broker.channels(), broker.cluster());
+    let channels = broker.channels();
+    let cluster = broker.cluster();
     let node = NodeId(0);
     let settings = BTreeMap::from([("retention.ms".to_owned(), SettingChange::Reset)]);
     let created =
@@ -318,18 +325,21 @@ const TYPES: [&str; 7] = ["Broker", "Context", "Access", "Channels", "Records", 
 #[expect(clippy::disallowed_methods, reason = "the test reads the source that it checks")]
 fn methods() -> Vec<String> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut files, mut folders) = (Vec::new(), vec![source]);
+    let mut files = Vec::new();
+    let mut folders = vec![source];
     while let Some(folder) = folders.pop() {
         let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
         let (inner, rest): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());
         folders.extend(inner.into_iter().filter(|folder| !folder.ends_with("tests")));
         files.extend(rest);
     }
+
     let is_checked = |block: &&str| {
         let head = block.split(" {\n").next().unwrap();
         head.split([' ', '<']).any(|word| TYPES.contains(&word))
     };
     let mut found = Vec::new();
+
     for path in files {
         let text = std::fs::read_to_string(path).unwrap();
         for block in text.split("\nimpl").skip(1).filter(is_checked) {
@@ -339,6 +349,7 @@ fn methods() -> Vec<String> {
             found.extend(names.map(str::to_owned));
         }
     }
+
     found.sort_unstable();
     found
 }
@@ -378,6 +389,7 @@ async fn every_method_needs_the_right_permission() {
             let user = format!("{}-{resource}", granted.name()).replace(['*', ':'], "");
             let rule = acl(&format!("user:{user}"), granted.name(), resource);
             change_access(&own, AccessRequest::Allow(rule)).await;
+
             let client = own.serve_as(Principal::User(user));
             let log = channel(&own, "orders").await;
             let uuid = own.cluster().metadata(Some(&["orders".to_owned()])).unwrap().channels[0].uuid;
@@ -391,6 +403,7 @@ async fn every_method_needs_the_right_permission() {
                 let is_allowed = kinds.contains(&kind) && operation.is_in(&[granted].into());
                 assert_eq!(denied, !is_allowed, "{name} with {granted:?} on {resource}");
             }
+
             // One of the clients has deleted it.
             drop(own.channels().delete_channel("orders", None).await);
         }
@@ -400,7 +413,8 @@ async fn every_method_needs_the_right_permission() {
 #[tokio::test]
 async fn a_connection_follows_the_rules_as_they_change() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (orders, salaries) = (channel(&own, "orders-eu").await, channel(&own, "salaries").await);
+    let orders = channel(&own, "orders-eu").await;
+    let salaries = channel(&own, "salaries").await;
     let alice = own.serve_as(Principal::User("alice".to_owned()));
     let names = || -> Vec<String> {
         alice.cluster().metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect()
@@ -412,6 +426,7 @@ async fn a_connection_follows_the_rules_as_they_change() {
     change_access(&own, AccessRequest::Allow(acl("user:bob", "all", "channel:*"))).await;
     alice.records().produce(orders, batch_of(&["x"])).await.unwrap();
     assert_eq!(names(), ["orders-eu"]);
+
     let error = fetched(&alice, fetch(orders, 0)).await.unwrap_err();
     let text = "E2270 user:alice has no permission to read channel:orders-eu; nothing was done";
     assert!(error.to_string().starts_with(text), "{error}");
@@ -440,6 +455,7 @@ async fn only_the_allowed_channels_of_a_request_are_created() {
         .create_channels(channels, ChannelStart::Continue, &NewSettings::default())
         .await
         .unwrap();
+
     assert_eq!(created.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true, false, true]);
     let names: Vec<_> =
         own.cluster().metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect();
@@ -457,21 +473,25 @@ async fn a_login_ends_with_its_password() {
         keys: Box::new(scram::user_keys(CLUSTER_ID, user, password)),
     };
     assert_eq!(broker.access().scram_keys("alice", ScramHash::Sha256), None);
+
     let mut last: Option<Later<()>> = None;
     for password in ["first", "second"] {
         change_access(&broker, set("alice", password)).await;
         if let Some(ended) = last.take() {
             tokio::time::timeout(PROMPT, ended).await.expect("the password is another one");
         }
+
         let [one, other] = [ScramHash::Sha256, ScramHash::Sha512]
             .map(|hash| broker.access().scram_keys("alice", hash).unwrap());
         assert!(one.matches_password(password) && other.matches_password(password));
+
         let mut ended = broker.access().login_ended(name(), one);
         change_access(&broker, set("bob", password)).await;
         let early = tokio::time::timeout(Duration::ZERO, &mut ended).await;
         assert!(early.is_err(), "another user has changed");
         last = Some(ended);
     }
+
     assert_eq!(
         broker.access().answer(AccessRequest::Users).await,
         Ok(Answer::Users(vec![name(), "bob".to_owned()]))
@@ -479,6 +499,7 @@ async fn a_login_ends_with_its_password() {
     change_access(&broker, AccessRequest::RemoveUser { name: name() }).await;
     tokio::time::timeout(PROMPT, last.unwrap()).await.expect("the user is removed");
     assert_eq!(broker.access().scram_keys("alice", ScramHash::Sha256), None);
+
     for (user, keys) in [
         ("a,b", scram::user_keys(CLUSTER_ID, "a,b", "x")),
         ("carol", scram::user_keys(CLUSTER_ID, "dave", "x")),
@@ -500,6 +521,7 @@ async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
     };
     let salt_cluster = async || broker.access().answer(AccessRequest::SaltCluster).await.unwrap();
     assert_eq!(salt_cluster().await, Answer::SaltCluster(CLUSTER_ID));
+
     change_access(&broker, add(lost, "alice", "sesame")).await;
     assert_eq!(
         (salt_cluster().await, broker.access().salt_cluster()),
@@ -511,9 +533,11 @@ async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
         Ok(Answer::Done),
         "a repeated restore"
     );
+
     let exists = BrokerError::UserExists { name: "alice".to_owned() };
     assert_eq!(broker.access().answer(add(lost, "alice", "another")).await, Err(exists));
     assert!(broker.access().scram_keys("alice", ScramHash::Sha256).unwrap().matches_password("sesame"));
+
     let other = BrokerError::OtherSalt { name: "bob".to_owned(), found: CLUSTER_ID, expected: lost };
     assert_eq!(broker.access().answer(add(CLUSTER_ID, "bob", "x")).await, Err(other));
     // Two requests at the same time both pass the check of the broker.
@@ -531,6 +555,7 @@ async fn a_user_with_the_salt_of_another_program_is_restored_and_decides_no_salt
     let keys = Box::new(tidelog_messages::access::UserKeys { sha256: Some(keys.into()), sha512: None });
     change_access(&broker, AccessRequest::AddUser { name: "alice".to_owned(), keys }).await;
     assert_eq!(broker.access().answer(AccessRequest::SaltCluster).await, Ok(Answer::SaltCluster(CLUSTER_ID)));
+
     let keys = Box::new(scram::user_keys(CLUSTER_ID, "bob", "x"));
     assert_eq!(
         broker.access().answer(AccessRequest::SetUser { name: "bob".to_owned(), keys }).await,
@@ -548,6 +573,7 @@ async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
     let keys = Box::new(scram::user_keys(CLUSTER_ID, "alice", "sesame"));
     change_access(&own, AccessRequest::SetUser { name: "alice".to_owned(), keys }).await;
     change_access(&own, AccessRequest::Allow(acl("user:alice", "read", "channel:orders"))).await;
+
     let check = |own: &Arc<Broker>| {
         own.serve_as(Principal::User("alice".to_owned())).check(
             Operation::Read,
@@ -555,9 +581,11 @@ async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
             "orders",
         )
     };
+
     assert_eq!((check(&own), own.is_cut_off()), (Ok(()), false));
     drop(own);
     node.restart_without_leader().await;
+
     let own = node.broker(LIMITS);
     let known = node.handle().catalogue();
     assert!(known.user("alice").is_some() && known.acls().len() == 1, "as in the last checkpoint");
@@ -572,6 +600,7 @@ async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
     let (_node, own, log) = node_with_channel("orders").await;
     let rule = || acl("user:alice", "read", "channel:orders");
     change_access(&own, AccessRequest::Allow(rule())).await;
+
     let alice = own.serve_as(Principal::User("alice".to_owned()));
     let one = waiting(&alice, fetch(log, 0)).await;
     let many = tokio::spawn(async move {
@@ -585,6 +614,7 @@ async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
         }];
         alice.records().fetch_many(&requests, limits, &mut Counted::default()).await.remove(0)
     });
+
     tokio::task::yield_now().await;
     change_access(&own, AccessRequest::Withdraw(rule())).await;
     own.records().produce(log, batch_of(&["secret"])).await.unwrap();
@@ -600,6 +630,7 @@ async fn a_client_without_permissions_cannot_tell_channels_apart() {
     let (_node, own, deleted) = node_with_channel("orders").await;
     own.channels().delete_channel("orders", None).await.unwrap();
     channel(&own, "orders").await;
+
     let eve = own.serve_as(Principal::User("eve".to_owned()));
     for generation in 0..5 {
         let log = LogId { generation: Generation(generation), partition: Partition(0) };
@@ -607,6 +638,7 @@ async fn a_client_without_permissions_cannot_tell_channels_apart() {
         let expected = format!("E2270 user:eve has no permission to read log {log};");
         assert!(error.starts_with(&expected), "{error}");
     }
+
     change_access(&own, AccessRequest::Allow(acl("user:eve", "read", "channel:orders"))).await;
     let error = fetched(&eve, fetch(deleted, 0)).await.unwrap_err();
     assert!(!matches!(error, BrokerError::Denied { .. }), "{error}");

@@ -53,11 +53,13 @@ async fn each_change_has_a_record_with_principal_and_address_and_then_leaves_the
     let (node, own, changes) = audited().await;
     change_access(&client(&own, "client:test"), AccessRequest::Allow(acl("user:ann", "all", "channel:pay*")))
         .await;
+
     let ann = client(&own, "user:ann");
     let log = channel(&ann, "payroll").await;
     assert_eq!(log.generation, Generation(1));
     ann.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
     ann.channels().trim(log, Offset(1)).await.unwrap();
+
     let (events, _) = node.handle().catalogue().events(Some(0), 100);
     assert!(
         events.iter().any(|event| event.text.starts_with("deleted the offsets")),
@@ -89,6 +91,7 @@ async fn a_deletion_that_finds_nothing_is_recorded_as_a_request() {
         broker.channels().set_cursor(log, name.to_owned(), Some(Offset(0))).await.unwrap();
         broker.channels().set_cursor(log, name.to_owned(), None).await.unwrap();
     }
+
     admin.channels().set_cursor(log, "other".to_owned(), None).await.unwrap();
     eventually_async("the coordinator", async || {
         admin.consumer_groups().delete("billing").await == Err(ErrorCode::GROUP_ID_NOT_FOUND)
@@ -109,13 +112,15 @@ async fn a_session_has_one_read_and_one_write_of_a_channel_and_repetitions_are_c
     let log = channel(&own, "orders").await;
     change_access(&own, AccessRequest::Allow(acl("user:shop", "write", "channel:orders"))).await;
     for _ in 0..3 {
-        let (shop, admin) = (client(&own, "user:shop"), client(&own, "client:test"));
+        let shop = client(&own, "user:shop");
+        let admin = client(&own, "client:test");
         for _ in 0..5 {
             shop.records().produce(log, batch_of(&["a"])).await.unwrap();
             fetched(&shop, fetch(log, 0)).await.unwrap_err();
             fetched(&admin, fetch(log, 0)).await.unwrap();
         }
     }
+
     let expected = BTreeMap::from([
         (json!(["read", "client:test", "orders"]).to_string(), 3),
         (json!(["refusal", "user:shop", null]).to_string(), 15),
@@ -152,6 +157,7 @@ async fn not_even_an_administrator_writes_trims_or_deletes_the_audit_log() {
         channels.change_settings(AUDIT_CHANNEL, &set("local.retention.ms", "1"), false).await.err(),
         channels.change_settings(AUDIT_CHANNEL, &set("cleanup.policy", "compact"), false).await.err(),
     ];
+
     assert!(refused.iter().all(|error| *error == Some(BrokerError::AuditLogProtected)), "{refused:?}");
     let forged = [NewRecord::of(b"", b"forged")];
     let error = admin.append_records(ChannelAppend::of(AUDIT_CHANNEL, &forged)).await.unwrap_err();
@@ -167,7 +173,9 @@ async fn only_a_rule_with_the_whole_name_opens_the_audit_log_and_no_list_has_it(
     let (_node, own, changes) = audited().await;
     change_access(&own, AccessRequest::Allow(acl("user:*", "all", "channel:*"))).await;
     change_access(&own, AccessRequest::Allow(acl("user:siem", "all", "channel:__tidelog_audit"))).await;
-    let (eve, siem) = (client(&own, "user:eve"), client(&own, "user:siem"));
+
+    let eve = client(&own, "user:eve");
+    let siem = client(&own, "user:siem");
     let name = [AUDIT_CHANNEL.to_owned()];
     assert!(matches!(fetched(&eve, fetch(changes, 0)).await, Err(BrokerError::Denied { .. })));
     assert_eq!(eve.cluster().metadata(Some(&name)).unwrap().channels, []);
@@ -183,11 +191,13 @@ async fn a_flood_of_changes_stops_only_its_tenant() {
     let (_node, own, _) = audited().await;
     change_access(&own, AccessRequest::Allow(acl("user:*", "all", "channel:*"))).await;
     change_access(&own, AccessRequest::Allow(acl("user:operator", "alter", "cluster"))).await;
+
     let [shop, ann, operator] = ["user:shop", "user:ann", "user:operator"].map(|name| client(&own, name));
     let log = channel(&shop, "orders").await;
     for flooding in [&shop, &operator] {
         flooding.pace_changes(100_000).await;
     }
+
     let refused = shop.channels().delete_channel("orders", None).await;
     assert!(matches!(refused, Err(BrokerError::TooManyChanges { .. })), "{refused:?}");
     shop.records().produce(log, batch_of(&["a"])).await.unwrap();
@@ -219,6 +229,7 @@ async fn while_the_audit_log_takes_nothing_only_the_tenant_with_many_waiting_cha
     let create = MetaCommand::ChangeAudit(AuditCommand::Create { uuid: ChannelUuid(1) });
     once_ready(async || own.commit_meta(create.clone()).await).await.unwrap();
     change_access(&own, AccessRequest::Allow(acl("user:*", "all", "channel:*"))).await;
+
     let [shop, ann, admin] = ["user:shop", "user:ann", "client:test"].map(|name| client(&own, name));
     let log = channel(&shop, "orders").await;
     for number in 0..1_023 {
@@ -230,6 +241,7 @@ async fn while_the_audit_log_takes_nothing_only_the_tenant_with_many_waiting_cha
     shop.records().produce(log, batch_of(&["a"])).await.unwrap();
     change_access(&own, AccessRequest::Allow(acl("user:shop", "read", "group:jobs"))).await;
     shop.queues().subscribe("jobs", "orders", Vec::new()).await.unwrap();
+
     let cause = shop.cause(&node.handle());
     for _ in 0..4_096 {
         drop(node.handle().record_change(EventKind::Group, cause.clone(), "a further subscription"));

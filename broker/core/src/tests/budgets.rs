@@ -86,6 +86,7 @@ async fn a_user_gets_three_quarters_of_the_offsets_and_its_groups_go_on() {
     for number in 0..13 {
         codes.push(commit(&eve, &format!("eve-{number}"), 250, METADATA_BYTES_MAX).await);
     }
+
     assert_eq!(codes, [vec![ErrorCode::NONE; 12], vec![ErrorCode::INVALID_COMMIT_OFFSET_SIZE]].concat());
     assert_eq!(commit(&eve, "eve-0", 250, METADATA_BYTES_MAX - 1).await, ErrorCode::NONE);
     assert_eq!(commit(&bob, "bob-0", 250, METADATA_BYTES_MAX).await, ErrorCode::NONE);
@@ -125,6 +126,7 @@ async fn a_group_rebalances_after_another_user_has_made_its_share_smaller() {
         };
         eve.consumer_groups().sync(request).await.error_code
     };
+
     let first = join(&eve, "eve-0", "", 3 << 20).await;
     assert_eq!(sync(&first).await, ErrorCode::NONE);
     for (client, group) in [(&eve, "eve-1"), (&eve, "eve-2"), (&eve, "eve-3"), (&bob, "bob-0")] {
@@ -144,6 +146,7 @@ async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
     let (_node, own) = TestNode::start_with_broker().await;
     let [eve, bob] = tenants(&own).await;
     change_access(&own, AccessRequest::Allow(acl("user:eve", "describe", "channel:eve-*"))).await;
+
     let options = JoinOptions { id_required: false, may_skip: false };
     let fixed = JoinGroupRequest { group_instance_id: Some("i".repeat(200)), ..join_request("eve-0", "", 0) };
     let fixed = eve.consumer_groups().join(fixed, options, CLIENT).await;
@@ -159,6 +162,7 @@ async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
         };
         eve.consumer_groups().consumer_heartbeat(request, CLIENT).await
     };
+
     let epoch = beat(0, "eve-a").await.member_epoch;
     for (client, group) in [(&eve, "eve-1"), (&eve, "eve-2"), (&eve, "eve-3"), (&bob, "bob-0")] {
         assert_eq!(join(client, group, "", 7 << 20).await.error_code, ErrorCode::NONE);
@@ -182,14 +186,17 @@ async fn a_user_gets_three_quarters_of_the_space_for_open_transactions() {
         .await
         .unwrap()
         .generation;
+
     let logs: Vec<_> =
         (0..2_000).map(|partition| LogId { generation, partition: Partition(partition) }).collect();
-    let ([eve, bob], session) = (tenants(&own).await, TransactionSession::default());
+    let [eve, bob] = tenants(&own).await;
+    let session = TransactionSession::default();
     let open = async |client: &Broker, id: &str| {
         let producer = client.transactions().init(id, 600_000, None).await?;
         client.transactions().add_logs(&session, id, producer, &logs).await.map(|()| producer)
     };
     let first = open(&eve, "eve-0").await.unwrap();
+
     for number in 1..65 {
         open(&eve, &format!("eve-{number}")).await.unwrap();
     }
@@ -204,6 +211,7 @@ async fn a_user_cannot_create_or_add_all_partitions_of_the_cluster() {
     let (_node, own) = TestNode::start_with_broker().await;
     let [eve, bob] = tenants(&own).await;
     eve.channels().create_channel(new("eve-first")).await.unwrap();
+
     let large = (0..10).map(|number| NewChannel { partitions: 3_750, ..new(&format!("eve-{number}")) });
     let refused = eve
         .channels()
@@ -214,6 +222,7 @@ async fn a_user_cannot_create_or_add_all_partitions_of_the_cluster() {
         refused.contains("would have 37502 partitions, but its share of the cluster is 37500"),
         "{refused}"
     );
+
     let refused = eve.channels().set_partitions("eve-first", 40_000).await.unwrap_err().to_string();
     assert!(refused.contains("would have 40000 partitions"), "{refused}");
     bob.channels().create_channel(new("bob-first")).await.unwrap();
@@ -229,13 +238,15 @@ fn request_for(partitions: std::ops::Range<i32>, records: &Bytes) -> Vec<Partiti
 #[tokio::test]
 async fn a_flood_of_small_or_large_batches_leaves_space_for_the_appends_of_another_user() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (log, [eve, bob]) = (channel(&own, "orders").await, tenants(&own).await);
+    let log = channel(&own, "orders").await;
+    let [eve, bob] = tenants(&own).await;
     for (bytes, flood, modest) in [(1, 1_000, 40), (1_000_000, 100, 8)] {
         let batch = batch_of(&[&"x".repeat(bytes)]);
         let send = |client: &Arc<Broker>, count| {
             join_all((0..count).map(|_| client.records().produce(log, batch.clone())))
         };
-        let (_flood, modest) = (send(&eve, flood), send(&bob, modest));
+        let _flood = send(&eve, flood);
+        let modest = send(&bob, modest);
         assert_eq!(modest.await.into_iter().find_map(Result::err), None, "batches of {bytes} bytes");
     }
 }
@@ -243,7 +254,8 @@ async fn a_flood_of_small_or_large_batches_leaves_space_for_the_appends_of_anoth
 #[tokio::test]
 async fn a_lone_user_may_fill_a_connection_with_appends() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let log = channel(&own, "orders").await;
+    let [eve, _] = tenants(&own).await;
     let produced = join_all((0..256).map(|_| eve.records().produce(log, batch_of(&["x"])))).await;
     assert_eq!(produced.into_iter().find_map(Result::err), None);
 }
@@ -298,6 +310,7 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
             .await
             .await
     };
+
     let log =
         |partition| own.channels().find_log(ChannelRef::Name("orders"), partition, Operation::Write).unwrap();
     let end = |partition| own.open().unwrap().reader(log(partition)).unwrap().end().get();
@@ -321,11 +334,14 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
 #[tokio::test]
 async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
-    let (pipeline, full) = (eve.records().pipeline(), stalled(&own, &eve, 258));
+    let _ = channel(&own, "orders").await;
+    let [eve, _] = tenants(&own).await;
+    let pipeline = eve.records().pipeline();
+    let full = stalled(&own, &eve, 258);
     let within = Duration::from_secs(1);
     let send = async || pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), within).await.await;
     assert!(matches!(send().await[0].result, Some(Err(BrokerError::Propose(ProposeError::Busy { .. })))));
+
     pipeline.client_cannot_retry();
     let (produced, ()) = tokio::join!(send(), async { drop(full) });
     produced[0].result.clone().unwrap().unwrap();
@@ -335,7 +351,8 @@ async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused
 #[tokio::test]
 async fn a_narrow_request_waits_for_a_place_and_for_bytes() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let _ = channel(&own, "orders").await;
+    let [eve, _] = tenants(&own).await;
     let pipeline = eve.records().pipeline();
     for (count, bytes) in [(258, 1), (1, 60 << 20)] {
         let admit = |_| {
@@ -344,6 +361,7 @@ async fn a_narrow_request_waits_for_a_place_and_for_bytes() {
                 .unwrap()
         };
         let full: Vec<_> = (0..count).map(admit).collect();
+
         // Regression: a request with half of the node's time did not wait.
         let mut proposed =
             Box::pin(pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), LIMITS.request / 2));
@@ -357,18 +375,21 @@ async fn a_narrow_request_waits_for_a_place_and_for_bytes() {
 #[tokio::test]
 async fn a_small_batch_does_not_overtake_a_waiting_one_of_its_user() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (_, [eve, bob]) = (channel(&own, "orders").await, tenants(&own).await);
+    let _ = channel(&own, "orders").await;
+    let [eve, bob] = tenants(&own).await;
     let nearly_full = eve
         .records()
         .admit_append(own.open().unwrap(), &mut Admission::Admitted, GroupId(1), (48 << 20) - 1_000)
         .unwrap();
     let send = async |client: &Arc<Broker>, bytes: usize| {
-        let (pipeline, request) =
-            (client.records().pipeline(), request_for(0..1, &batch_of(&[&"x".repeat(bytes)])));
+        let pipeline = client.records().pipeline();
+        let request = request_for(0..1, &batch_of(&[&"x".repeat(bytes)]));
         let mut produced = pipeline.produce(None, request, LIMITS.request).await.await;
         produced.remove(0).result.unwrap().unwrap().base_offset.get()
     };
-    let (mut large, mut small) = (Box::pin(send(&eve, 2_000)), Box::pin(send(&eve, 1)));
+
+    let mut large = Box::pin(send(&eve, 2_000));
+    let mut small = Box::pin(send(&eve, 1));
     assert!(futures_util::FutureExt::now_or_never(&mut large).is_none());
     assert!(futures_util::FutureExt::now_or_never(&mut small).is_none());
     assert_eq!(send(&bob, 1).await, 0);
@@ -380,9 +401,11 @@ async fn a_small_batch_does_not_overtake_a_waiting_one_of_its_user() {
 #[tokio::test]
 async fn a_client_that_cannot_retry_may_use_the_whole_share() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let _ = channel(&own, "orders").await;
+    let [eve, _] = tenants(&own).await;
     let pipeline = eve.records().pipeline();
     pipeline.client_cannot_retry();
+
     for (count, bytes) in [(200, 1), (1, 40 << 20)] {
         let admit = |_| {
             eve.records()
@@ -400,12 +423,14 @@ async fn a_client_that_cannot_retry_may_use_the_whole_share() {
 #[tokio::test]
 async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let _ = channel(&own, "orders").await;
+    let [eve, _] = tenants(&own).await;
     let full = eve
         .records()
         .admit_append(own.open().unwrap(), &mut Admission::Admitted, GroupId(1), 60 << 20)
         .unwrap();
     let pipeline = eve.records().pipeline();
+
     pipeline.client_cannot_retry();
     let mut proposed = Box::pin(pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), Duration::ZERO));
     assert!(futures_util::FutureExt::now_or_never(&mut proposed).is_none());
@@ -417,7 +442,8 @@ async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
 async fn a_wide_request_of_an_administrator_waits_for_space_too() {
     let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 1_000, ..new("orders") }).await.unwrap();
-    let (pipeline, request) = (own.records().pipeline(), || request_for(0..1_000, &batch_of(&["x"])));
+    let pipeline = own.records().pipeline();
+    let request = || request_for(0..1_000, &batch_of(&["x"]));
     drop(pipeline.produce(None, request(), Duration::ZERO).await);
     let produced = pipeline.produce(None, request(), LIMITS.request).await.await;
     assert_eq!(produced.last().unwrap().result.clone().unwrap().unwrap().base_offset.get(), 0);
@@ -430,14 +456,15 @@ async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
     own.channels().create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
     let [eve, _] = tenants(&own).await;
     let pipeline = eve.records().pipeline();
-    let (log, _stalled) =
-        (own.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write), stalled(&own, &eve, 194));
+    let log = own.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write);
+    let _stalled = stalled(&own, &eve, 194);
     let waiting = pipeline.produce(None, request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
     let named = async {
         eve.records().produce(log.unwrap(), batch_of(&["a narrow request still has space"])).await.unwrap();
         eventually_async("the verdict names the limit", async || is_named(&own, "waiting appends").await)
             .await;
     };
+
     tokio::select! {
         biased;
         _ = waiting => panic!("the request has found space, or its time has ended"),
@@ -449,7 +476,8 @@ async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
 #[tokio::test]
 async fn an_append_frees_its_share_although_nobody_takes_the_answer() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let log = channel(&own, "orders").await;
+    let [eve, _] = tenants(&own).await;
     let mut unread = Vec::new();
     for _ in 0..4 {
         unread.extend((0..100).map(|_| eve.records().produce(log, batch_of(&["unread"]))));
@@ -461,10 +489,12 @@ async fn an_append_frees_its_share_although_nobody_takes_the_answer() {
 #[tokio::test]
 async fn an_append_keeps_its_share_although_its_client_gives_up() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let log = channel(&own, "orders").await;
+    let [eve, _] = tenants(&own).await;
     for _ in 0..300 {
         drop(eve.records().produce(log, batch_of(&["given up"])));
     }
+
     let refused = eve.records().produce(log, batch_of(&["one more"])).await.unwrap_err();
     assert!(matches!(refused, BrokerError::Propose(ProposeError::Busy { .. })), "{refused}");
 }
@@ -476,17 +506,19 @@ async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
     let [eve, bob] = tenants(&own).await;
     let open = async |client: &Arc<Broker>, id: String, partition: i32| {
         let records = transactional_batch_of(client.transactions().init(&id, 3_600_000, None).await?, "x");
-        let (pipeline, request) =
-            (client.records().pipeline(), request_for(partition..partition + 1, &records));
+        let pipeline = client.records().pipeline();
+        let request = request_for(partition..partition + 1, &records);
         let produced = pipeline
             .produce(Some(InTransaction { id: &id, protocol: Protocol::New }), request, LIMITS.request)
             .await;
         produced.await.remove(0).result.unwrap()
     };
+
     for round in 1..PARTS_MAX / 4 * 3 / 16 {
         let opened = (0..16).map(|partition| open(&eve, format!("eve-{round}-{partition}"), partition));
         assert_eq!(join_all(opened).await.into_iter().find_map(Result::err), None, "round {round}");
     }
+
     // A transaction counts twice from its entry until its request ends. So the last ones that fit come one at a time.
     for partition in 0..16 {
         open(&eve, format!("eve-0-{partition}"), partition).await.unwrap();
@@ -506,6 +538,7 @@ async fn each_batch_of_a_run_gets_its_own_result() {
     for (records, batch) in (1..).zip(&mut request) {
         batch.records = batch_of(&vec!["x"; records]);
     }
+
     request[7].records.truncate(30);
     request[101].partition = 3;
     let produced = eve.records().pipeline().produce(None, request, LIMITS.request).await.await;

@@ -31,8 +31,10 @@ fn administrator(own: &Arc<Broker>, id: CertificateId) -> Arc<Broker> {
 #[tokio::test]
 async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
     let node = TestNode::start().await;
-    let (own, id) = (node.broker(LIMITS), CertificateId(1));
-    let (stolen, reissued) = (administrator(&own, id), administrator(&own, CertificateId(2)));
+    let own = node.broker(LIMITS);
+    let id = CertificateId(1);
+    let stolen = administrator(&own, id);
+    let reissued = administrator(&own, CertificateId(2));
     assert_eq!(stolen.access().answer(revoke(id)).await, Err(BrokerError::OwnCertificate { id }));
     change_access(&reissued, revoke(id)).await;
 
@@ -40,7 +42,9 @@ async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
     assert_eq!(stolen.access().answer(AccessRequest::Reinstate { id }).await, Err(revoked.clone()));
     let log = LogId { generation: Generation(1), partition: Partition(0) };
     assert_eq!(stolen.records().chain_at(log, Offset(0)).await, Err(revoked.clone()));
-    let (principal, request) = (stolen.principal.clone(), Request::Cluster);
+
+    let principal = stolen.principal.clone();
+    let request = Request::Cluster;
     let forwarded = Forwarded {
         is_observer: false,
         principal,
@@ -49,6 +53,7 @@ async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
         payload: Vec::new(),
         attributes: tidelog_messages::access::Attributes::default(),
     };
+
     let service = requests::service(Arc::downgrade(&own.features));
     let answer = service(forwarded.encode().unwrap()).await;
     assert_eq!(Forwarded::decode_answer(&answer).unwrap(), Err(revoked.reply()));
@@ -89,8 +94,10 @@ async fn a_node_that_is_cut_off_can_refuse_records_to_administrators() {
 #[tokio::test]
 async fn a_holder_cannot_undo_a_revocation_that_is_under_way() {
     let node = TestNode::start().await;
-    let (own, id) = (node.broker(LIMITS), CertificateId(1));
-    let (stolen, honest) = (administrator(&own, id), administrator(&own, CertificateId(2)));
+    let own = node.broker(LIMITS);
+    let id = CertificateId(1);
+    let stolen = administrator(&own, id);
+    let honest = administrator(&own, CertificateId(2));
     let forced = AccessRequest::Revoke { id, revocation: revocation(), force: true };
     let (revoked, undone) =
         tokio::join!(honest.access().answer(forced), stolen.access().answer(AccessRequest::Reinstate { id }));
@@ -103,17 +110,21 @@ fn a_revocation_that_takes_a_majority_or_has_no_effect_is_refused() {
     let mut catalogue = Catalogue::genesis(&[GROUP], &[0, 1, 2].map(NodeId));
     let id = |node: u64| CertificateId(node.into());
     let status = |node: u64| {
-        let (purpose, trusted) = (CertificatePurpose::Node, vec![AUTHORITY]);
+        let purpose = CertificatePurpose::Node;
+        let trusted = vec![AUTHORITY];
         let own = vec![OwnCertificate { purpose, id: id(node), chain: Vec::new(), trusted }];
         CertificateStatus { node: NodeId(node), own, clients: Vec::new(), is_complete: true }
     };
-    let (all, none) = ([0, 1, 2].map(status), BTreeSet::new());
+
+    let all = [0, 1, 2].map(status);
+    let none = BTreeSet::new();
     let takes =
         Err(BrokerError::TakesMajority { id: id(1), node: NodeId(1), group: GroupId::META, others: 1 });
     assert_eq!(judge(&catalogue, &all, &none, id(1)), Ok(()));
     assert_eq!(judge(&catalogue, &all[..2], &none, id(1)), takes, "node 2 is down");
     assert_eq!(judge(&catalogue, &all[..2], &none, id(2)), Ok(()));
     assert!(matches!(judge(&catalogue, &all, &none, AUTHORITY), Err(BrokerError::NotRevocable { .. })));
+
     let silent =
         |answered, silent: &[NodeId]| judge(&catalogue, answered, &silent.iter().copied().collect(), id(7));
     assert_eq!(silent(&all[..2], &[NodeId(2)]), Ok(()), "it does no harm if node 2 has the certificate");

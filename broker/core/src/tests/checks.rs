@@ -31,7 +31,8 @@ async fn log_with(own: &Broker, setting: &str, value: &str) -> (LogId, Chain) {
 #[tokio::test]
 async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (shop, batch) = (writer(&own).await, batch_of(&[&"x".repeat(2000)]));
+    let shop = writer(&own).await;
+    let batch = batch_of(&[&"x".repeat(2000)]);
     for (setting, value) in [
         ("max.message.bytes", "1024"),
         ("cleanup.policy", "compact"),
@@ -43,6 +44,7 @@ async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
         let restore =
             Request::Copy { log, base: Offset(0), chain, after: None, purpose: CopyPurpose::Restore };
         let expected = shop.records().produce(log, batch.clone()).await.unwrap_err();
+
         for (client, request) in [
             (&shop, import(None)),
             (&shop, restore.clone()),
@@ -75,8 +77,10 @@ async fn only_an_administrator_names_the_chain_behind_a_batch() {
     let (_node, own) = TestNode::start_with_broker().await;
     let shop = writer(&own).await;
     change_access(&own, AccessRequest::Allow(acl("user:shop", "alter-configs", "channel:*"))).await;
+
     let (log, chain) = log_with(&own, "retention.ms", "-1").await;
-    let (base, after) = (Offset(0), Some(Chain(1)));
+    let base = Offset(0);
+    let after = Some(Chain(1));
     let forged = shop
         .records()
         .append(
@@ -85,6 +89,7 @@ async fn only_an_administrator_names_the_chain_behind_a_batch() {
         )
         .await
         .await;
+
     let restored = own
         .records()
         .append(
@@ -124,6 +129,7 @@ async fn the_records_of_the_admin_api_wait_for_the_quota() {
         bytes_max: u32::MAX,
         record_bytes_max: u32::MAX,
     };
+
     for (user, request, payload) in [
         ("writer", Request::Produce { log }, batch_of(&[&"x".repeat(2000)])),
         ("browser", Request::Search(SearchRequest::Scan(Box::new(scan))), Bytes::new()),
@@ -134,6 +140,7 @@ async fn the_records_of_the_admin_api_wait_for_the_quota() {
         let shop = own.serve_as(Principal::User(user.to_owned()));
         set_quota(&own, user, Rates { produce: Some(1), consume: Some(1) }).await;
         shop.call(request.clone(), payload.clone()).await.unwrap();
+
         let timed_out = shop
             .access()
             .within_quota(request.clone(), 1, Duration::ZERO, |_| async { Ok(Answer::Done) }.boxed());
@@ -150,7 +157,8 @@ async fn a_repeated_restore_completes_an_interrupted_one_and_undoes_no_removal()
     let user =
         |name: &str| ArchivedAccess::User { name: name.to_owned(), keys: user_keys(CLUSTER, name, "old") };
     let rule = |user, operations| acl(user, operations, "channel:payroll");
-    let (id, entity) = (CertificateId(7), Entity::of_texts(Some("ann"), None));
+    let id = CertificateId(7);
+    let entity = Entity::of_texts(Some("ann"), None);
     let archived = [
         ArchivedAccess::Revocation {
             id,
@@ -163,9 +171,11 @@ async fn a_repeated_restore_completes_an_interrupted_one_and_undoes_no_removal()
         user("ann"),
     ]
     .map(|item| AccessRequest::Restore(Box::new(item)));
+
     for request in &archived[..3] {
         change_access(&own, request.clone()).await;
     }
+
     let rates = Rates { produce: None, consume: Some(9) };
     set_quota(&own, "ann", rates).await;
     change_access(&own, AccessRequest::Reinstate { id }).await;
@@ -179,6 +189,7 @@ async fn a_repeated_restore_completes_an_interrupted_one_and_undoes_no_removal()
     for request in &archived[..5] {
         assert_eq!(own.access().answer(request.clone()).await, Ok(Answer::StaysRemoved), "{request:?}");
     }
+
     assert_eq!(own.access().answer(AccessRequest::Users).await, Ok(Answer::Users(vec!["ann".to_owned()])));
     assert_eq!(own.access().rules().await.unwrap(), [rule("user:ann", "read")]);
     assert_eq!(own.access().quotas().await.unwrap(), [(entity, rates)]);

@@ -112,6 +112,7 @@ async fn a_request_to_a_node_that_does_not_lead_names_the_leader() {
         broker.cluster().transfer_leader(group, NodeId(0)).await
     })
     .await;
+
     // A node that stops has handed over, and still names the new leader.
     refused(&cluster, log, "produce while stopping", async |broker| {
         broker.begin_stop();
@@ -132,8 +133,10 @@ async fn every_node_changes_the_catalogue_and_gets_the_result_of_each_channel() 
         replicas: None,
         segment_bytes: None,
     };
+
     for number in 0..3 {
-        let (broker, next) = (broker(&cluster, number), broker(&cluster, (number + 1) % 3));
+        let next = broker(&cluster, (number + 1) % 3);
+        let broker = broker(&cluster, number);
         let channels = vec![new("a/b", 1), new("empty", 0), new("flights", 1), new("hotels", 1)];
         let created = broker
             .channels()
@@ -141,6 +144,7 @@ async fn every_node_changes_the_catalogue_and_gets_the_result_of_each_channel() 
             .await
             .unwrap();
         let text = |at: usize| created[at].as_ref().unwrap_err().to_string();
+
         assert!(text(0).contains("character") && text(1).contains("0 partitions"), "{created:?}");
         assert_eq!(created[2], Err(BrokerError::ChannelExists { name: "flights".to_owned() }));
         assert_eq!(
@@ -161,11 +165,13 @@ async fn a_replica_answers_for_what_it_has_and_hands_over_its_leadership() {
     for node in 0..3 {
         cluster.caught_up(node, log, Offset(1)).await;
     }
+
     until(&cluster, "the answers of a follower", async || {
         let (_, follower) = leader_and_follower(&cluster, log).await;
         let found = follower.records().fetch(&fetch(log, 0, true), &mut Counted::default()).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!(follower.records().offset_at(log, OffsetSpec::Latest, true).await, Ok(Offset(1)));
+
         // A leader refuses this offset.
         let ahead = follower.records().fetch(&fetch(log, 9, true), &mut Counted::default()).await.ok()?;
         assert_eq!((ahead.batches.len(), ahead.next_offset, ahead.high_watermark), (0, Offset(9), Offset(1)));

@@ -35,10 +35,12 @@ async fn a_channel_that_is_created_again_continues_its_offsets() {
     for at in [OffsetSpec::Earliest, OffsetSpec::Latest] {
         assert_eq!(broker.records().offset_at(log, at, false).await, Ok(Offset(3)));
     }
+
     // A consumer that was behind waits for the first record, too.
     let waiting = waiting(&broker, fetch(log, 1)).await;
     let batch = batch_of(&["d", "e"]);
     assert_eq!(broker.records().produce(log, batch.clone()).await.unwrap().base_offset, Offset(3));
+
     let woken = waiting.await.unwrap().unwrap();
     assert_eq!((woken.batches.len(), woken.next_offset), (1, Offset(5)));
     for offset in 0..=3 {
@@ -46,6 +48,7 @@ async fn a_channel_that_is_created_again_continues_its_offsets() {
         assert_eq!(found.batches.iter().map(sent).collect::<Vec<_>>(), [sent(&batch)], "from {offset}");
         assert_eq!((found.log_start, found.next_offset), (Offset(3), Offset(5)));
     }
+
     // The other partition had no records.
     let other = LogId { partition: Partition(1), ..log };
     assert_eq!(broker.records().offset_at(other, OffsetSpec::Latest, false).await, Ok(Offset(0)));
@@ -85,6 +88,7 @@ async fn a_start_offset_replaces_the_end_of_the_previous_generation() {
         assert_eq!(broker.records().produce(log, batch_of(&["x"])).await.unwrap().base_offset, Offset(start));
         assert_eq!(broker.channels().cursors(log, None).await, Ok(Vec::new()));
     }
+
     let refused = create_at(&broker, "far", u64::MAX).await.unwrap();
     assert!(matches!(refused[0], Err(BrokerError::InvalidRequest { .. })), "{refused:?}");
 }
@@ -105,7 +109,9 @@ async fn an_empty_log_keeps_its_first_offset_over_restarts() {
 #[tokio::test]
 async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
     let (_node, broker) = TestNode::start_with_broker().await;
-    let (source, base, chain) = (channel(&broker, "orders").await, Offset(0), tidelog_wire::ids::Chain(0));
+    let source = channel(&broker, "orders").await;
+    let base = Offset(0);
+    let chain = tidelog_wire::ids::Chain(0);
     let of_source = broker.channels().leader_epoch(source).unwrap();
     let restored = broker
         .channels()
@@ -115,6 +121,7 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
             &NewSettings::default(),
         )
         .await;
+
     let log = LogId { generation: restored.unwrap().remove(0).unwrap().generation, ..source };
     copy(&broker, log, base, chain, batch_of(&["a", "b"]), None).await.unwrap();
     broker.records().produce(log, batch_of(&["new"])).await.unwrap();
@@ -127,11 +134,14 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
 #[tokio::test]
 async fn a_consumer_within_restored_records_does_not_diverge() {
     let (_node, broker) = TestNode::start_with_broker().await;
-    let (source, base, chain) = (channel(&broker, "orders").await, Offset(0), tidelog_wire::ids::Chain(0));
+    let source = channel(&broker, "orders").await;
+    let base = Offset(0);
+    let chain = tidelog_wire::ids::Chain(0);
     let start = ChannelStart::Restored(vec![(base, chain); 2]);
     let restored =
         broker.channels().create_channels(vec![new("restored")], start, &NewSettings::default()).await;
     let log = LogId { generation: restored.unwrap().remove(0).unwrap().generation, ..source };
+
     copy(&broker, log, base, chain, batch_of(&["a", "b"]), None).await.unwrap();
     for epoch in [log, source].map(|log| broker.channels().leader_epoch(log).unwrap()) {
         assert_eq!(broker.records().divergence(log, Offset(1), epoch).await.unwrap(), None);
@@ -152,19 +162,23 @@ async fn only_an_administrator_copies_batches_of_transactions() {
     let (_node, own, log) = node_with_channel("orders").await;
     change_access(&own, AccessRequest::Allow(acl("user:alice", "write", "channel:orders"))).await;
     let alice = own.serve_as(Principal::User("alice".to_owned()));
-    let (producer, end) = (ProducerEpoch { id: ProducerId(7), epoch: 0 }, TransactionEnd::Aborted);
+    let producer = ProducerEpoch { id: ProducerId(7), epoch: 0 };
+    let end = TransactionEnd::Aborted;
     let abort = ControlRecord { producer, end, first: Offset(0), stable: Offset(1) };
     let abort = abort.to_batch(TimestampMs(1)).into_bytes();
     let records =
         include_bytes!("../../../../engine/records/testdata/kafka-batches/java-4.3.0-transactional.bin");
     let foreign =
         include_bytes!("../../../../engine/records/testdata/kafka-batches/kafka-format-abort-marker.bin");
-    let (base, chain) = (Offset(0), own.records().chain_at(log, Offset(0)).await.unwrap());
+    let base = Offset(0);
+    let chain = own.records().chain_at(log, Offset(0)).await.unwrap();
+
     for after in [None, Some(Chain(1))] {
         for batch in [abort.clone(), records.as_slice().into()] {
             let denied = copy(&alice, log, base, chain, batch, after).await;
             assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
         }
+
         let refused = copy(&own, log, base, chain, foreign.as_slice().into(), after).await;
         assert!(matches!(refused, Err(BrokerError::InvalidBatch { .. })), "{refused:?}");
     }

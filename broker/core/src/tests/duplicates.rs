@@ -43,6 +43,7 @@ async fn other_records_are_no_retry_but_other_times_and_codecs_are() {
     for (codec, time) in [(Codec::Gzip, 1), (Codec::Gzip, 2), (Codec::None, 1), (Codec::Zstd, 3)] {
         assert_eq!(send([FIRST, SECOND], codec, time).await, Ok((1, true)), "{codec:?} at {time}");
     }
+
     for (records, offset) in [
         ([SECOND, FIRST], 1),
         ([FIRST, (Some("bob"), Some("paid"))], 2),
@@ -52,6 +53,7 @@ async fn other_records_are_no_retry_but_other_times_and_codecs_are() {
         let refused = BrokerError::OtherRecords { log, offset: Offset(offset) };
         assert_eq!(send(records, Codec::Gzip, 1).await, Err(refused), "{records:?}");
     }
+
     assert_eq!(fetched(&own, fetch(log, 0)).await.unwrap().high_watermark, Offset(3));
     assert_eq!(own.counts().append_duplicates.get(), 4);
 }

@@ -9,7 +9,8 @@ pub(super) const NEWEST: EventsRequest = EventsRequest { after: None, count: 100
 
 /// Reads the list as `tidelog events --follow` does, until it has `count` events that are not about the node itself.
 async fn follow(broker: &Broker, count: usize) -> Vec<String> {
-    let (mut after, mut lines) = (0, Vec::new());
+    let mut after = 0;
+    let mut lines = Vec::new();
     while lines.len() < count {
         let page =
             broker.monitoring().events(EventsRequest { after: Some(after), count: 2, wait_ms: 30_000 });
@@ -31,21 +32,25 @@ async fn each_change_of_a_client_is_one_event_with_its_name() {
     let broker = node.broker(LIMITS).serve_as(Principal::Client("test".to_owned()));
     let log = channel(&broker, "orders").await;
     assert!(broker.channels().create_channel(new("orders")).await.is_err());
+
     let group = || "a`\nb".to_owned();
     for _ in 0..2 {
         broker.channels().set_partitions("orders", 3).await.unwrap();
         change_access(&broker, AccessRequest::Allow(acl("user:eve", "read", "channel:orders"))).await;
     }
+
     broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
     for _ in 0..2 {
         broker.channels().trim(log, Offset(1)).await.unwrap();
     }
+
     broker
         .consumer_groups()
         .answer(ConsumerRequest::SetOffsets { name: group(), offsets: vec![(log, Offset(2))] })
         .await
         .unwrap();
     broker.consumer_groups().answer(ConsumerRequest::Delete { name: group() }).await.unwrap();
+
     let expected = [
         "created channel `orders` with 2 partitions",
         "raised the partitions of channel `orders` from 2 to 3",
@@ -63,6 +68,7 @@ async fn a_loss_stays_over_a_restart_until_it_is_acknowledged() {
     let log = channel(&node.broker(LIMITS), "orders").await;
     node.handle().note_loss("key", "all is gone", vec![log]);
     node.restart_after(|_| {}).await;
+
     let broker = node.broker(LIMITS).serve_as(Principal::Anonymous);
     let losses = || {
         let catalogue = node.handle().catalogue();
@@ -71,6 +77,7 @@ async fn a_loss_stays_over_a_restart_until_it_is_acknowledged() {
     follow(&broker, 2).await;
     assert_eq!(losses(), [("orders (0)".to_owned(), false)]);
     assert!(matches!(broker.monitoring().acknowledge_loss(2).await, Err(BrokerError::InvalidRequest { .. })));
+
     broker.monitoring().acknowledge_loss(1).await.unwrap();
     broker.monitoring().acknowledge_loss(1).await.unwrap();
     assert_eq!(losses(), [("orders (0)".to_owned(), true)]);

@@ -57,6 +57,7 @@ async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_abort
         (held.id(), held.last_stable_offset, held.high_watermark),
         (Some("stuck"), Offset(1), Offset(3))
     );
+
     let producers = broker.transactions().producers(log).await.unwrap();
     let producers: Vec<_> =
         producers.iter().map(|one| (one.producer, one.last_sequence, one.open_from)).collect();
@@ -67,9 +68,11 @@ async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_abort
     broker.transactions().abort("stuck", number(&broker, "stuck").await).await.unwrap();
     assert_eq!(committed(&broker, log).await, (vec![0, 2], 5));
     assert!(end(&broker, "stuck", producer, TransactionEnd::Committed).await.is_err());
+
     let listed = broker.transactions().list().await.unwrap();
     let listed: Vec<_> = listed.iter().map(|one| (one.id.as_str(), one.status)).collect();
     assert_eq!(listed, [("later", TransactionStatus::Committed), ("stuck", TransactionStatus::Aborted)]);
+
     let page = broker.monitoring().metrics_page(0).await;
     for (cause, count) in [("commit", 1), ("operator", 1), ("abort", 0), ("fenced", 0)] {
         assert!(
@@ -86,6 +89,7 @@ async fn a_late_abort_neither_claims_success_nor_hits_the_next_transaction() {
     let producer = begin_transaction(&broker, "billing", "orders", "first").await;
     let first = number(&broker, "billing").await;
     end(&broker, "billing", producer, TransactionEnd::Committed).await.unwrap();
+
     let late = async || broker.transactions().abort("billing", first).await;
     assert!(matches!(late().await, Err(BrokerError::NotAborted { .. })));
     let producer = begin_transaction(&broker, "billing", "orders", "second").await;
@@ -105,7 +109,8 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_b
         broker.transactions().end(&session, "billing", first, commit, Protocol::New).await.unwrap();
     broker.transactions().add_logs(&session, "billing", producer, &[log]).await.unwrap();
 
-    let (number, opened) = (number(&broker, "billing").await, TimestampMs(0));
+    let number = number(&broker, "billing").await;
+    let opened = TimestampMs(0);
     let transaction = Transaction {
         id: String::new(),
         producer,
@@ -114,6 +119,7 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_b
         timeout_ms: 0,
         opened,
     };
+
     let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
     let batch = transactional_batch_of(producer, "salvaged");
     let salvaged = Command::AppendInTransaction {
@@ -124,6 +130,7 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_b
         resumes: None,
         batch,
     };
+
     let outcome = node.handle().submit(GROUP, salvaged, TIMEOUT).await;
     assert!(matches!(outcome, Ok(Outcome::Appended { .. })), "{outcome:?}");
     eventually_async("the transaction is aborted", async || committed(&broker, log).await == (vec![0], 4))
@@ -134,11 +141,13 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_b
 #[tokio::test]
 async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
     let (_node, broker) = TestNode::start_with_broker().await;
-    let (orders, restored) = (channel(&broker, "orders").await, channel(&broker, "restored").await);
+    let orders = channel(&broker, "orders").await;
+    let restored = channel(&broker, "restored").await;
     let producer = begin_transaction(&broker, "billing", "orders", "open").await;
     let batch = transactional_batch_of(producer, "copied");
     let chain = broker.records().chain_at(restored, Offset(0)).await.unwrap();
     copy(&broker, restored, Offset(0), chain, batch, None).await.unwrap();
+
     let [copied] = &open(&broker, OpenSelection::Copied).await[..] else { panic!() };
     assert_eq!((copied.log, &copied.owner), (restored, &Owner::Copied));
 
@@ -147,6 +156,7 @@ async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
     for _ in 0..2 {
         assert_eq!(broker.answer(abort(restored)).await, Ok(Answer::Done));
     }
+
     assert_eq!(
         (committed(&broker, restored).await, committed(&broker, orders).await),
         ((vec![], 2), (vec![], 0))
@@ -156,12 +166,14 @@ async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
 #[tokio::test]
 async fn a_client_sees_only_its_transactional_ids_and_channels() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (orders, salaries) = (channel(&own, "orders").await, channel(&own, "salaries").await);
+    let orders = channel(&own, "orders").await;
+    let salaries = channel(&own, "salaries").await;
     begin_transaction(&own, "billing", "salaries", "x").await;
     begin_transaction(&own, "payroll", "orders", "x").await;
     for resource in ["channel:orders", "transaction:bill*"] {
         change_access(&own, AccessRequest::Allow(acl("user:alice", "describe", resource))).await;
     }
+
     let alice = own.serve_as(Principal::User("alice".to_owned()));
     let listed = alice.transactions().list().await.unwrap();
     assert_eq!(listed.iter().map(|one| &one.id).collect::<Vec<_>>(), ["billing"]);
@@ -179,12 +191,14 @@ async fn control_batches_and_aborted_records_at_the_end_of_a_log_are_no_lag() {
         end(&broker, "shop", producer, outcome).await.unwrap();
     }
     for (name, offset, expected) in [("behind", 0, 4), ("current", 1, 0)] {
-        let (name, offsets) = (name.to_owned(), vec![(log, Offset(offset))]);
+        let name = name.to_owned();
+        let offsets = vec![(log, Offset(offset))];
         broker
             .consumer_groups()
             .answer(ConsumerRequest::SetOffsets { name: name.clone(), offsets })
             .await
             .unwrap();
+
         // On a busy machine the answer may come before the read of the log.
         let lag = eventually_async("the age of the lag", async || {
             let answer = broker.monitoring().usage(UsageRequest::Group { name: name.clone() }).await;

@@ -38,6 +38,7 @@ async fn take(broker: &Broker, LogId { generation, .. }: LogId) -> Worker {
         wait_ms: 10_000,
         acknowledgements: Vec::new(),
     };
+
     let (taken, _) = broker.queues().take_native(&request, &mut Counted::default()).await.unwrap();
     assert_eq!(taken.logs.len(), 1);
     Worker::with_token(taken.holder)
@@ -107,6 +108,7 @@ async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
         (found.summary.as_str(), found.level),
         ("share group `mailer` has lost 2 jobs", Level::Healthy)
     );
+
     let is_removal =
         |text: &str| text.ends_with("has lost 2 records that share group `mailer` had not finished");
     eventually_async("an event about the removal", async || {
@@ -120,6 +122,7 @@ async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
             .find(|event| is_removal(&event.text))
     })
     .await;
+
     let queues = node.handle().readers().queues(GROUP).unwrap();
     let stored = queues.read(|queues| queues.all().values().find_map(|queue| queue.progress.removed_at));
     assert!(stored.is_some(), "the 24 hours of the notice have begun");
@@ -140,13 +143,14 @@ async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_
     assert_eq!(subscription(&broker).await.stuck, [], "a new group has time to start its workers");
 
     let opening = Opening { unseen: Offset::ZERO..Offset::ZERO, goal_sum: 0 };
-    let (handle, starts) =
-        (node.handle(), [0, 1].map(|at| (LogId { partition: Partition(at), ..log }, opening.clone())));
+    let handle = node.handle();
+    let starts = [0, 1].map(|at| (LogId { partition: Partition(at), ..log }, opening.clone()));
     let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();
     let time = TimestampMs(handle.append_time().get() - 3_600_000);
     let opened_earlier =
         QueueCommand::Open { queue, starts: starts.into(), replaces: true, time, filter: None };
     handle.submit(GROUP, Command::Queues(opened_earlier), PROMPT).await.unwrap();
+
     let SubscriptionUsage { totals, stuck, .. } = subscription(&broker).await;
     let hours =
         totals.map(|all| [all.oldest_seconds, all.stalled_seconds].map(|seconds| seconds.unwrap() / 3_600));
@@ -197,6 +201,7 @@ async fn the_oldest_subscriptions_keep_their_series_and_the_others_are_added_up(
     for group in ["z", "a", "b"] {
         broker.queues().subscribe(group, "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     }
+
     let mut ready = samples(&broker, "tidelog_queue_records{share_group=").await;
     ready.retain(|sample| sample.contains("ready"));
     assert_eq!(

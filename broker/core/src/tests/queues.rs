@@ -89,6 +89,7 @@ impl Jobs {
             .take(NAME, worker, &[self.log], limits, self.broker.queues().pending(), &mut Counted::default())
             .await
             .unwrap();
+
         let Some((_, acquired)) = taken.logs.into_iter().next() else { return Vec::new() };
         let AcquiredRecords { batches, ranges, .. } = acquired.unwrap();
         let each = ranges.iter().flat_map(|range| {
@@ -144,6 +145,7 @@ impl Jobs {
             if !holds(&info) {
                 return Err(format!("{info:?}"));
             }
+
             let queues = handle.readers().queues(GROUP).unwrap();
             assert!(queues.read(|queues| queues.all().get(&key).is_none_or(|queue| queue.is_balanced())));
             Ok(info)
@@ -193,6 +195,7 @@ async fn one_record_stays_locked_while_100_000_behind_it_are_finished() {
     for _ in 0..11 {
         jobs.append_plain(9_091).await;
     }
+
     assert_eq!(jobs.take(&worker(1), 1).await, [(0, 1)]);
     let mut next = 1;
     while next <= 100_000 {
@@ -201,6 +204,7 @@ async fn one_record_stays_locked_while_100_000_behind_it_are_finished() {
         next += u64::try_from(taken.len()).unwrap();
         jobs.acknowledge(&worker(2), taken[0].0, next - 1, Accept).await.unwrap();
     }
+
     let info = jobs.until(|_| true).await;
     assert_eq!((info.start, info.locked, info.unfinished()), (Offset(0), 1, 1));
 }
@@ -213,6 +217,7 @@ async fn acknowledgements_succeed_or_fail_together_and_only_for_the_holder() {
     assert_eq!(jobs.take(&worker(2), 1).await, [(2, 1)]);
     assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 2, Accept).await), "the lock of another worker");
     assert!(is_lost(&jobs.acknowledge(&worker(1), 3, 3, Accept).await), "a record that nobody has got");
+
     let both = [Accept, RELEASE].map(|kind| Acknowledgement { first: Offset(0), last: Offset(0), kind });
     let refused = jobs.broker.queues().acknowledge(NAME, &worker(1), jobs.log, both.into(), None).await;
     assert!(matches!(refused, Err(BrokerError::InvalidRequest { .. })));
@@ -231,6 +236,7 @@ async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour
     let jobs = Jobs::start(&[LETTERS, COPIES, ("share.delivery.count.limit", "2")]).await;
     let letters = create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(3).await;
+
     let mut deliveries = Vec::new();
     for _ in 0..4 {
         let session = jobs.broker.queues().session(NAME, "a").unwrap();
@@ -240,10 +246,12 @@ async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour
         }
         deliveries.push(taken);
     }
+
     assert_eq!(deliveries, [vec![(0, 1), (1, 1), (2, 1)], vec![(0, 2)], vec![(1, 2)], vec![(2, 2)]]);
     assert_eq!(jobs.until(|info| info.unfinished() == 0).await.given_up, 1);
     let [(value, headers)] = &jobs.letters(letters).await[..] else { panic!("one letter") };
     assert_eq!(value.as_deref(), Some(&b"value"[..]));
+
     let header = |name: &str| headers[&format!("__dlq.errors.{name}")].as_str();
     assert_eq!(
         ["topic", "partition", "offset", "group", "delivery.count"].map(header),
@@ -258,6 +266,7 @@ async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
     jobs.broker.records().produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
     jobs.take(&worker(1), 4).await;
     jobs.acknowledge(&worker(1), 0, 3, Reject).await.unwrap();
+
     let waiting = jobs.until(|info| info.trouble.is_some()).await;
     assert!(waiting.dead == 4 && waiting.trouble.unwrap().contains("`letters` does not exist"));
     jobs.broker.channels().trim(jobs.log, Offset(1)).await.unwrap();
@@ -265,6 +274,7 @@ async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
     jobs.fail_over();
     let letters = create(&jobs.broker, "letters", &[("max.message.bytes", "800")]).await;
     jobs.until(|info| info.given_up == 4).await;
+
     let letters = jobs.letters(letters).await;
     let found: Vec<_> = letters
         .iter()
@@ -303,6 +313,7 @@ async fn a_dead_record_waits_while_its_channel_refuses_the_letter() {
     jobs.append_plain(1).await;
     jobs.take(&worker(1), 1).await;
     jobs.acknowledge(&worker(1), 0, 0, Reject).await.unwrap();
+
     let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
     assert!(waiting.dead == 1 && waiting.trouble.unwrap().contains("`letters` takes no letter"));
 
@@ -318,6 +329,7 @@ async fn a_back_off_survives_a_failover_and_a_session_does_not() {
         Jobs::start(&[("share.release.backoff.mode", "fixed"), ("share.release.backoff.ms", "3600000")])
             .await;
     jobs.append_plain(2).await;
+
     let session = jobs.broker.queues().session(NAME, "a").unwrap();
     jobs.take(&session, 2).await;
     jobs.acknowledge(&session, 0, 0, RELEASE).await.unwrap();
@@ -344,6 +356,7 @@ async fn delayed_records_come_once_although_the_cache_is_small() {
     let time =
         |offset: u64| if offset % 10 == 3 { later } else { i64::try_from(offset * 37 % 23).unwrap() + soon };
     jobs.append((0..200).map(|offset| ("key", Some(time(offset).to_string())))).await.unwrap();
+
     let mut got = Vec::new();
     while got.len() < 180 {
         let taken = jobs.take(&worker(1), 25).await;
@@ -354,6 +367,7 @@ async fn delayed_records_come_once_although_the_cache_is_small() {
         }
         jobs.fail_over();
     }
+
     got.sort_unstable();
     assert!(got.into_iter().eq((0..200).filter(|offset| offset % 10 != 3).map(|offset| (offset, 1))));
     assert!(jobs.is_empty().await);
@@ -394,11 +408,13 @@ async fn a_session_that_fetches_ahead_holds_a_last_attempt_alone() {
     let [crashed, busy, free] = ["a", "b", "c"].map(|id| jobs.broker.queues().session(NAME, id).unwrap());
     assert_eq!(jobs.take(&crashed, 2).await, [(0, 1), (1, 1)]);
     assert_eq!(jobs.take(&busy, 1).await, [(2, 1)]);
+
     drop(crashed);
     jobs.until(|info| info.locked == 1).await;
     assert_eq!(jobs.take(&free, 10).await, [(0, 2)]);
     assert_eq!(jobs.take_within(&free, 10, Duration::ZERO).await, []);
     assert_eq!(jobs.take_within(&busy, 10, Duration::ZERO).await, []);
+
     jobs.acknowledge(&free, 0, 0, Accept).await.unwrap();
     assert_eq!(jobs.take(&free, 10).await, [(1, 2)]);
     assert_eq!(jobs.take(&busy, 10).await, [(3, 1)]);
@@ -410,14 +426,17 @@ async fn a_session_that_fetches_ahead_holds_a_last_attempt_alone() {
 async fn batches_shrink_until_a_bad_job_fails_alone() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(300).await;
-    let (session, mut failed) = (jobs.broker.queues().session(NAME, "a").unwrap(), Vec::new());
+    let session = jobs.broker.queues().session(NAME, "a").unwrap();
+    let mut failed = Vec::new();
     while jobs.until(|info| info.dead == 0).await.unfinished() > 0 {
         let taken = jobs.take(&session, 500).await;
         let is_bad = taken.iter().any(|(offset, _)| *offset == 100);
         failed.extend(is_bad.then_some(taken.len()));
-        let (first, last) = (taken[0].0, taken[taken.len() - 1].0);
+        let first = taken[0].0;
+        let last = taken[taken.len() - 1].0;
         jobs.acknowledge(&session, first, last, if is_bad { RELEASE } else { Accept }).await.unwrap();
     }
+
     assert_eq!(failed, [300, 64, 16, 4, 1]);
     let info = jobs.until(|_| true).await;
     assert_eq!((info.accepted, info.dead_letters), (299, 1));
@@ -428,10 +447,12 @@ async fn batches_shrink_until_a_bad_job_fails_alone() {
 async fn a_release_and_a_take_in_one_request_keep_the_last_attempt_alone() {
     let jobs = Jobs::start(&[("share.delivery.count.limit", "2")]).await;
     jobs.append_plain(3).await;
-    let (queues, session) = (jobs.broker.queues(), jobs.broker.queues().session(NAME, "a").unwrap());
+    let queues = jobs.broker.queues();
+    let session = jobs.broker.queues().session(NAME, "a").unwrap();
     jobs.take(&session, 2).await;
-    let (mut pending, release) =
-        (queues.pending(), Acknowledgement { first: Offset(0), last: Offset(0), kind: RELEASE });
+
+    let mut pending = queues.pending();
+    let release = Acknowledgement { first: Offset(0), last: Offset(0), kind: RELEASE };
     let released = queues.acknowledge_with_take(NAME, &session, jobs.log, vec![release], &mut pending);
     let limits = TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
     let taken = queues.take(NAME, &session, &[jobs.log], limits, pending, &mut Counted::default()).await;
@@ -469,10 +490,13 @@ async fn an_accept_and_the_next_take_share_one_entry() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(2).await;
     jobs.take(&worker(1), 1).await;
-    let (queues, before) = (jobs.broker.queues(), jobs.stored().revision);
-    let (mut pending, accept) =
-        (queues.pending(), Acknowledgement { first: Offset(0), last: Offset(0), kind: Accept });
+
+    let queues = jobs.broker.queues();
+    let before = jobs.stored().revision;
+    let mut pending = queues.pending();
+    let accept = Acknowledgement { first: Offset(0), last: Offset(0), kind: Accept };
     let accepted = queues.acknowledge_with_take(NAME, &worker(1), jobs.log, vec![accept], &mut pending);
+
     // The task of the queue gets its turn, as on another thread.
     tokio::task::yield_now().await;
     let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
@@ -490,6 +514,7 @@ async fn records_that_a_queue_has_never_seen_count_if_they_are_removed_as_finish
     let jobs = Jobs { node, broker, log };
     jobs.append_plain(10).await;
     jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
+
     let change = [("retention.finished".to_owned(), SettingChange::Set("true".to_owned()))];
     jobs.broker.channels().change_settings("jo*", &change.into(), false).await.unwrap();
     jobs.broker.channels().trim(log, Offset(8)).await.unwrap();
@@ -528,6 +553,7 @@ async fn a_delivery_time_is_checked_and_its_setting_never_changes() {
         let refused = jobs.append([("key", None), ("key", Some(time.to_owned()))]).await;
         assert!(matches!(refused, Err(BrokerError::InvalidDeliveryTime { .. })), "{time}: {refused:?}");
     }
+
     assert!(jobs.is_empty().await);
     create(&jobs.broker, "plain", &[]).await;
     let set = || SettingChange::Set("true".to_owned());
@@ -546,6 +572,7 @@ async fn a_record_waits_for_an_earlier_one_with_its_key_also_at_the_next_leader(
     jobs.fail_over();
     jobs.append([("a", None)]).await.unwrap();
     assert!(jobs.is_empty().await);
+
     jobs.acknowledge(&worker(1), 0, 0, RELEASE).await.unwrap();
     assert_eq!(jobs.take(&worker(2), 10).await, [(0, 2)]);
     jobs.acknowledge(&worker(2), 0, 0, Reject).await.unwrap();
@@ -561,6 +588,7 @@ async fn only_logs_that_exist_at_the_subscription_begin_at_their_end() {
         jobs.broker.queues().delete(NAME, None).await.is_err(),
         "a new coordinator does not know the members"
     );
+
     once_ready(async || jobs.broker.queues().delete(NAME, None).await).await.unwrap();
     jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
     assert!(jobs.is_empty().await);
@@ -599,6 +627,7 @@ async fn a_queue_begins_at_the_first_record_also_if_a_prefix_removes_finished_on
     let broker = node.broker(LIMITS);
     let change = [("retention.finished".to_owned(), SettingChange::Set("true".to_owned()))];
     broker.channels().change_settings("jo*", &change.into(), false).await.unwrap();
+
     let log = create(&broker, "jobs", &[]).await;
     let jobs = Jobs { node, broker, log };
     jobs.append_plain(2).await;
@@ -621,6 +650,7 @@ async fn only_a_client_that_may_see_a_share_group_learns_its_name_from_the_log_s
         }
         panic!("the leader does not answer")
     };
+
     assert_eq!(held_by(&broker).await.unwrap(), "queue: mail");
     let alice = broker.serve_as(Principal::User("alice".to_owned()));
     assert_eq!(held_by(&alice).await, None);
@@ -689,7 +719,8 @@ async fn a_committed_queue_stops_before_an_open_transaction() {
 async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
     let jobs = Jobs::start(&[]).await;
     let eve = jobs.broker.serve_as(Principal::User("eve".to_owned()));
-    let (group, log) = (|| NAME.to_owned(), jobs.log);
+    let group = || NAME.to_owned();
+    let log = jobs.log;
     let letters = vec![(LETTERS.0.to_owned(), LETTERS.1.to_owned())];
     let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
     let settle = |action| QueueRequest::Settle { group: group(), log, offsets: Vec::new(), action };
@@ -699,6 +730,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         starts: Vec::new(),
         tenant,
     };
+
     let requests = [
         subscribe(None),
         QueueRequest::Acknowledge {
@@ -727,12 +759,14 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         }),
         QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(log, Offset(0))]) },
     ];
+
     let steps = [
         ("describe", "cluster", 0),
         ("read,alter-configs", "group:mail", 0),
         ("read", "channel:jobs", 5),
         ("write", "channel:letters", 6),
     ];
+
     for (operations, resource, allowed) in steps {
         change_access(&jobs.broker, AccessRequest::Allow(acl("user:eve", operations, resource))).await;
         for (place, request) in requests.iter().enumerate() {
@@ -742,6 +776,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
             );
             assert_eq!(is_denied, place >= allowed, "{resource}: {request:?}");
         }
+
         let limits = TakeLimits { records_max: 1, bytes_max: 1, wait: Duration::ZERO, asks_in_turn: false };
         let taken = eve
             .queues()
@@ -749,6 +784,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
             .await;
         assert_eq!(taken.is_ok_and(|taken| taken.logs.is_empty()), allowed > 0, "{resource}");
     }
+
     // To see a group is not to see its settings.
     let bob = jobs.broker.serve_as(Principal::User("bob".to_owned()));
     for (operation, sees_settings) in [("describe", false), ("describe-configs", true)] {

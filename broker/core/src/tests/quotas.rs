@@ -86,6 +86,7 @@ async fn a_fetch_gets_the_place_of_a_predecessor_that_gave_up() {
     gone.settle_fetch(&mut gone.admit_fetch(None, None).await.unwrap(), None, LARGE);
     assert!(gone.admit_fetch(None, None).now_or_never().is_none());
     assert!(early.admit_fetch(None, None).now_or_never().is_none());
+
     let mut behind = Box::pin(late.admit_fetch(None, None));
     assert!((&mut behind).now_or_never().is_none());
 
@@ -102,6 +103,7 @@ async fn the_throttle_time_of_a_producer_lasts_until_its_next_turn() {
     let (_node, own) = TestNode::start_with_broker().await;
     allow_writing(&own, "ann").await;
     set_quota(&own, "ann", SLOW).await;
+
     let [first, second] = ["ann"; 2].map(|user| connect(&own, user));
     let admitted = first.admit_produce(None, LARGE).await.unwrap();
     let mut waiting = Box::pin(second.admit_produce(None, 120));
@@ -118,7 +120,8 @@ async fn no_request_begins_while_the_backlog_of_its_connection_times_out() {
     let (_node, own) = TestNode::start_with_broker().await;
     allow_writing(&own, "ann").await;
     set_quota(&own, "ann", SLOW).await;
-    let (ann, timeout) = (connect(&own, "ann"), Duration::from_secs(30));
+    let ann = connect(&own, "ann");
+    let timeout = Duration::from_secs(30);
     let begins = |backlog| {
         ann.admit_timed_produce(None, 1, timeout, Duration::from_secs(backlog)).now_or_never().is_some()
     };

@@ -32,6 +32,7 @@ async fn readers_are_those_of_this_channel_and_hidden_ones_are_not_called_none()
     for log in [log, other] {
         own.records().produce(log, batch_of(&["a", "b", "c"])).await.unwrap();
     }
+
     for (name, offsets) in
         [("billing", vec![(log, Offset(1)), (other, Offset(0))]), ("away", vec![(other, Offset(0))])]
     {
@@ -40,6 +41,7 @@ async fn readers_are_those_of_this_channel_and_hidden_ones_are_not_called_none()
             .await
             .unwrap();
     }
+
     change_access(&own, AccessRequest::Allow(acl("user:ann", "read", "channel:orders"))).await;
     let [ann, eve] = ["ann", "eve"].map(|name| own.serve_as(Principal::User(name.to_owned())));
     let hidden = "unknown, because you lack the permission to describe some groups";
@@ -50,7 +52,9 @@ async fn readers_are_those_of_this_channel_and_hidden_ones_are_not_called_none()
     let _open = [connect(&ann), connect(&eve)];
     fetched(&ann, fetch(log, 0)).await.unwrap();
     fetched(&eve, fetch(log, 0)).await.unwrap_err();
-    let (all, limited) = (readers(&own).await.unwrap(), readers(&ann).await.unwrap());
+
+    let all = readers(&own).await.unwrap();
+    let limited = readers(&ann).await.unwrap();
     assert_eq!(
         all.summary(),
         "consumer group `billing` (0 members, lag 2), cursor `export` (lag 1), 1 fetching connection"
@@ -69,6 +73,7 @@ async fn a_filter_finds_a_connection_that_the_list_has_no_space_for() {
     let ann = own.serve_as(Principal::User("ann".to_owned()));
     let open: Vec<_> = (0..=CLIENTS_LISTED_MAX).map(|_| connect(&ann)).collect();
     open.last().unwrap().set_client_id(&"Last".repeat(1_000));
+
     let all = connections(&own, "").await.unwrap();
     assert_eq!((all.connections.len(), all.total), (CLIENTS_LISTED_MAX, 1_001));
     let found = connections(&own, "lAST").await.unwrap();

@@ -27,7 +27,8 @@ async fn step(broker: &Broker, search: &mut Search) -> SearchPage {
 
 /// The last page, with the records and gaps of all.
 async fn all(broker: &Broker, mut search: Search) -> SearchPage {
-    let (mut records, mut gaps) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut gaps = Vec::new();
     for _ in 0..1000 {
         let mut page = step(broker, &mut search).await;
         records.append(&mut page.records);
@@ -53,12 +54,14 @@ async fn append(broker: &Broker, log: LogId, times: impl IntoIterator<Item = i64
     let codec = if log.partition == Partition(1) { Codec::Lz4 } else { Codec::None };
     let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
     for time in times {
-        let (key, value) = (format!("k{}", time % 11), format!("<{time}>{}", " ".repeat(padding)));
+        let key = format!("k{}", time % 11);
+        let value = format!("<{time}>{}", " ".repeat(padding));
         let third = (time % 3).to_string();
         let headers = [(&b"third"[..], None), (&b"third"[..], Some(third.as_bytes()))];
         let pushed = builder.push(TimestampMs(time), Some(key.as_bytes()), Some(value.as_bytes()), &headers);
         assert_eq!(pushed.unwrap(), Pushed::Taken);
     }
+
     let batch =
         broker.records().check_batches(vec![builder.build(None).unwrap().into_bytes()]).await.remove(0);
     broker.records().produce(log, batch).await.unwrap();
@@ -75,6 +78,7 @@ async fn the_pages_of_each_filter_have_each_match_once_in_the_order_of_time() {
         let padding = if number == 0 { 5_000 } else { 0 };
         append(&broker, log(number), (i64::from(first)..).step_by(6).take(5), padding).await;
     }
+
     let any = RecordFilter::default;
     let range = RecordFilter { since: Some(TimestampMs(100)), until: Some(TimestampMs(140)), ..any() };
     let cases: [(_, Vec<i64>); 5] = [
@@ -87,6 +91,7 @@ async fn the_pages_of_each_filter_have_each_match_once_in_the_order_of_time() {
         ),
         (RecordFilter { text: Some("17>".into()), ..any() }, vec![17, 117, 217]),
     ];
+
     for (filter, mut expected) in cases {
         for (backward, count, bytes_max) in
             [(false, 7, 6_000), (true, 7, 6_000), (false, 999, u32::MAX), (true, 999, u32::MAX)]
@@ -122,6 +127,7 @@ async fn the_last_records_are_found_behind_gaps_and_aborted_transactions() {
     copy(&broker, log, Offset(3), chain, AnyBatch::removed(100_000).bytes().clone(), Some(Chain(7)))
         .await
         .unwrap();
+
     let producer = begin_transaction(&broker, "billing", "orders", "aborted").await;
     broker.records().produce(log, batch_of(&["d"])).await.unwrap();
     let last = Search { backward: true, count: 2, ..Search::of(log.generation) };
@@ -144,6 +150,7 @@ async fn damaged_and_removed_records_are_reported_and_a_follower_skips_no_damage
     for value in ["the first", "the second", "the third", "the fourth"] {
         broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
+
     drop(broker);
     node.restart_after(|data_dir| damage(data_dir, "the first")).await;
     let broker = node.broker(LIMITS);
@@ -153,6 +160,7 @@ async fn damaged_and_removed_records_are_reported_and_a_follower_skips_no_damage
         assert_eq!((page.records.len(), page.position.unread, page.is_complete()), (3, 1, false), "{page:?}");
         assert!(page.gaps[0].reason.starts_with("E2115"));
     }
+
     let mut follower = Search { follows: true, ..Search::of(log.generation) };
     let page = step(&broker, &mut follower).await;
     assert_eq!((page.position.examined, page.unavailable.unwrap().partitions), (0, vec![log.partition]));
@@ -172,6 +180,7 @@ async fn a_search_from_an_offset_outside_of_the_log_is_not_complete() {
     for value in ["a", "b", "c"] {
         broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
+
     broker.channels().trim(log, Offset(2)).await.unwrap();
     let from = |offset| Search { start: SearchStart::Offset(Offset(offset)), ..Search::of(log.generation) };
     let page = all(&broker, from(1)).await;
@@ -212,11 +221,13 @@ async fn text_is_found_in_decoded_records_and_undecodable_ones_count_as_unread()
     let (_node, broker, log) = node_with_channel("orders").await;
     broker.records().decode_with(Some(Arc::new(OneSchema)));
     broker.records().produce(log, batch_of(&["\0\x02", "plain", "\0\x02", "\0\x01"])).await.unwrap();
+
     let filter = RecordFilter { text: Some("paid".into()), ..RecordFilter::default() };
     let mut search = Search { filter, ..Search::of(log.generation) };
     let page = all(&broker, search.clone()).await;
     assert_eq!((values(&page).concat(), page.position.unread), ("\0\x01".to_owned(), 2));
     assert!(matches!(page.records[0].value, Some(Decoded::Json { .. })));
+
     search.filter.raw = true;
     let page = all(&broker, search).await;
     assert!(page.records.is_empty() && page.is_complete());

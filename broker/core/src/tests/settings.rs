@@ -60,6 +60,7 @@ async fn a_compacted_channel_takes_only_records_with_a_key() {
     broker.channels().change_settings("orders", &append, false).await.unwrap();
     assert_eq!(shown(&broker, "cleanup.policy").await, ("compact,delete".to_owned(), true, true));
     broker.records().produce(log, keyed(&[Some("a"), Some("b")])).await.unwrap();
+
     let refused = broker.records().produce(log, keyed(&[Some("a"), None, Some("b"), None])).await;
     assert_eq!(refused, Err(BrokerError::KeyMissing { records: vec![1, 3] }));
     let subtract = [("cleanup.policy".to_owned(), SettingChange::Subtract("compact".to_owned()))].into();
@@ -73,6 +74,7 @@ async fn records_get_the_time_of_their_append_if_the_channel_asks_for_it() {
     assert!(!broker.channels().stamps_append_time(log));
     set(&broker, "message.timestamp.type", "LogAppendTime").await.unwrap();
     assert!(broker.channels().stamps_append_time(log));
+
     let acknowledged = broker.records().produce(log, keyed(&[Some("a"), Some("b")])).await.unwrap();
     let found = fetched(&broker, fetch(log, 0)).await.unwrap();
     let batch = Batch::parse(found.batches[0].clone(), BatchLimits::CAP).unwrap();
@@ -96,6 +98,7 @@ async fn a_value_whose_promise_the_nodes_do_not_keep_is_refused_by_name() {
         ("retention.minutes", "1"),
         ("last.used.ms", "1"),
     ];
+
     for (name, value) in refused {
         let of_prefix = [(name.to_owned(), SettingChange::Set(value.to_owned()))].into();
         for error in [
@@ -107,6 +110,7 @@ async fn a_value_whose_promise_the_nodes_do_not_keep_is_refused_by_name() {
             assert!(error.to_string().contains(name), "{error}");
         }
     }
+
     broker.channels().new_settings([("min.insync.replicas", "2")], Some(3)).unwrap();
     // Some clients send all settings to change one.
     for described in broker.channels().settings("orders").unwrap() {
@@ -156,13 +160,15 @@ async fn a_record_whose_time_is_too_far_from_the_clock_is_refused() {
         for time in [now, time, now] {
             assert_eq!(builder.push(TimestampMs(time), None, None, &[]).unwrap(), Pushed::Taken);
         }
+
         let error = broker.records().produce(log, builder.build(None).unwrap().into_bytes()).await.err()?;
         let BrokerError::InvalidTimestamp { setting, .. } = error else { panic!("{error}") };
         Some(setting)
     };
     assert_eq!((refused_by(0).await, refused_by(now + 99 * HOUR).await), (None, None));
 
-    let (after, before) = ("message.timestamp.after.max.ms", "message.timestamp.before.max.ms");
+    let after = "message.timestamp.after.max.ms";
+    let before = "message.timestamp.before.max.ms";
     set(&broker, after, &HOUR.to_string()).await.unwrap();
     set(&broker, before, &(3 * HOUR).to_string()).await.unwrap();
     assert_eq!(refused_by(now + 2 * HOUR).await, Some(after));
@@ -170,6 +176,7 @@ async fn a_record_whose_time_is_too_far_from_the_clock_is_refused() {
     for allowed in [now + HOUR / 2, now - 2 * HOUR, -1] {
         assert_eq!(refused_by(allowed).await, None, "{allowed}");
     }
+
     set(&broker, "message.timestamp.type", "LogAppendTime").await.unwrap();
     assert_eq!(refused_by(0).await, None);
 }
@@ -179,8 +186,10 @@ async fn a_record_whose_time_is_too_far_from_the_clock_is_refused() {
 async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
     let node = TestNode::start().await;
     let broker = node.broker(Limits { batch_bytes: 200, fetch_bytes: 200, ..LIMITS });
-    let (log, other) = (channel(&broker, "orders").await, channel(&broker, "other").await);
+    let log = channel(&broker, "orders").await;
+    let other = channel(&broker, "other").await;
     set(&broker, "max.message.bytes", "1000").await.unwrap();
+
     let large = batch_of(&["x".repeat(300).as_str()]);
     let checked = broker.records().check_batches(vec![large.clone()]).await.remove(0);
     broker.records().produce(log, checked.clone()).await.unwrap();
@@ -218,11 +227,13 @@ async fn the_settings_of_a_beginning_count_for_all_its_channels() {
     let max = |value: &str| [("max.message.bytes".to_owned(), SettingChange::Set(value.to_owned()))].into();
     broker.channels().change_settings("ord*", &max("200"), false).await.unwrap();
     assert_eq!(shown(&broker, "max.message.bytes").await, ("200".to_owned(), false, true));
+
     let error = broker.records().produce(log, batch_of(&["x".repeat(300).as_str()])).await.unwrap_err();
     assert!(matches!(error, BrokerError::BatchTooLarge { max: 200, .. }), "{error}");
     let described = broker.channels().settings("orders").unwrap();
     let inherited = described.iter().filter(|setting| setting.source == SettingSource::Prefix);
     assert_eq!(inherited.map(|one| one.setting).collect::<Vec<_>>(), [Setting::MaxMessageBytes]);
+
     let client = broker.serve_as(Principal::User("alice".to_owned()));
     let denied = client.channels().change_settings("ord*", &max("300"), false).await;
     assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
@@ -235,11 +246,13 @@ async fn partitions_are_added_to_a_channel_with_records() {
     for _ in 0..2 {
         broker.channels().set_partitions("orders", 5).await.unwrap();
     }
+
     for partition in 0..5 {
         let log = LogId { partition: Partition(partition), ..log };
         let expected = Offset(u64::from(partition == 0));
         assert_eq!(broker.records().produce(log, batch_of(&["b"])).await.unwrap().base_offset, expected);
     }
+
     let fewer = broker.channels().set_partitions("orders", 4).await.unwrap_err();
     assert!(matches!(fewer, BrokerError::InvalidRequest { .. }), "{fewer}");
     let sizes = broker.records().log_sizes(|_, partition| partition < Partition(2)).await.unwrap();

@@ -35,7 +35,8 @@ async fn detail(broker: &Broker, name: &str) -> Result<Option<Box<GroupLagDetail
 }
 
 async fn commit(broker: &Broker, name: &str, log: LogId, offset: u64) {
-    let (name, offsets) = (name.to_owned(), vec![(log, Offset(offset))]);
+    let name = name.to_owned();
+    let offsets = vec![(log, Offset(offset))];
     broker.consumer_groups().answer(ConsumerRequest::SetOffsets { name, offsets }).await.unwrap();
 }
 
@@ -70,14 +71,17 @@ pub(super) async fn samples(broker: &Broker, prefix: &str) -> Vec<String> {
 #[tokio::test]
 async fn a_channel_counts_its_traffic_and_starts_anew_when_it_is_created_again() {
     let (_node, broker) = TestNode::start_with_broker().await;
-    let (log, batch) = (channel(&broker, "orders").await, batch_of(&["paid", "shipped"]));
+    let log = channel(&broker, "orders").await;
+    let batch = batch_of(&["paid", "shipped"]);
     broker.records().produce(log, batch.clone()).await.unwrap();
     for _ in 0..2 {
         fetched(&broker, fetch(log, 0)).await.unwrap();
     }
+
     let of_orders = |name: &str, value: usize| format!("{name}_total{{channel=\"orders\"}} {value}");
     let counted = [of_orders("records", 2), of_orders("bytes", batch.len())];
     assert_eq!(samples(&broker, "tidelog_channel_in_").await, counted);
+
     let counted = [of_orders("records", 4), of_orders("bytes", 2 * batch.len())];
     assert_eq!(samples(&broker, "tidelog_channel_out_").await, counted);
     let usage = channels(&broker).await.remove(0);
@@ -102,6 +106,7 @@ async fn the_newest_channels_share_one_series() {
     for name in ["oldest", "b", "a"] {
         broker.records().produce(channel(&broker, name).await, batch_of(&["x"])).await.unwrap();
     }
+
     let series = samples(&broker, "tidelog_channel_in_records_total").await;
     assert_eq!(series, [r#"{channel="oldest"} 1"#, r#"{channel="(other)"} 2"#]);
     assert_eq!(samples(&broker, "tidelog_channels_folded ").await, ["2"]);
@@ -113,6 +118,7 @@ async fn the_age_of_a_lag_is_that_of_the_oldest_unread_record_that_is_left() {
     for hours in [9, 5, 2] {
         append_before(&node, log, hours).await;
     }
+
     commit(&broker, "billing", log, 99).await;
     let stuck = detail(&broker, "billing").await.unwrap().unwrap().lag;
     assert_eq!((stuck.records, stuck.seconds), (None, None), "a commit beyond the end is not lag 0");
@@ -120,6 +126,7 @@ async fn the_age_of_a_lag_is_that_of_the_oldest_unread_record_that_is_left() {
         commit(&broker, "billing", log, offset).await;
         assert_eq!(lag(&broker).await, expected, "{offset}");
     }
+
     broker.channels().trim(log, Offset(4)).await.unwrap();
     assert_eq!(lag(&broker).await, (2, 2), "records before the log start do not count");
     let series = samples(&broker, "tidelog_consumer_group_lag_records").await;
@@ -140,9 +147,11 @@ async fn samples_give_the_trend_of_a_lag_and_the_last_hour() {
         broker.records().produce(log, batch_of(&["x"])).await.unwrap();
         broker.monitoring().extend_trends().await;
     }
+
     let all = groups(&broker).await;
     assert_eq!((all.complete, &all.groups[0].trend[..]), (true, &[Some(1), Some(2)][..]));
     broker.monitoring().take_sample();
+
     let Ok(UsageAnswer::History(hour)) = broker.monitoring().usage(UsageRequest::History).await else {
         panic!()
     };
@@ -154,13 +163,16 @@ async fn samples_give_the_trend_of_a_lag_and_the_last_hour() {
 #[tokio::test]
 async fn a_client_sees_only_its_channels_and_consumer_groups() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (orders, salaries) = (channel(&own, "orders").await, channel(&own, "salaries").await);
+    let orders = channel(&own, "orders").await;
+    let salaries = channel(&own, "salaries").await;
     for (name, log) in [("billing", orders), ("billing", salaries), ("payroll", salaries)] {
         commit(&own, name, log, 0).await;
     }
+
     for resource in ["channel:orders", "group:billing"] {
         change_access(&own, AccessRequest::Allow(acl("user:alice", "describe", resource))).await;
     }
+
     let alice = own.serve_as(Principal::User("alice".to_owned()));
     assert_eq!(channels(&alice).await.iter().map(|one| &one.name).collect::<Vec<_>>(), ["orders"]);
     assert_eq!(groups(&alice).await.groups.iter().map(|one| &one.name).collect::<Vec<_>>(), ["billing"]);
@@ -196,6 +208,7 @@ fn attach_expiring_certificates(broker: &Broker) {
     fn file(text: &str) -> PemFile<'_> {
         PemFile { path: Path::new("n.pem"), text }
     }
+
     let end = TimestampMs(1_900_000_000_000);
     let authority = Authority::create(CLUSTER).unwrap().expiring(end);
     let pair = authority.issue_node(NodeId(0)).unwrap();
@@ -214,6 +227,7 @@ async fn the_operators_page_lists_all_metrics_with_the_texts_of_the_code() {
     attach_expiring_certificates(&broker);
     broker.counts().observe_request("native", "Produce", PROMPT);
     broker.counts().observe_throttle(tidelog_messages::quotas::Direction::Produce, "enforced", PROMPT);
+
     let row =
         |line: &String| line.split_once(' ').map(|(name, help)| format!("| `{name}` | {help} |")).unwrap();
     let expected: BTreeSet<String> = samples(&broker, "# HELP ").await.iter().map(row).collect();

@@ -36,9 +36,11 @@ impl Transactions<'_> {
         step: BarrierStep,
     ) -> Result<Option<(Term, RaftIndex)>, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        let (handle, deadline) = (self.context.open()?, self.context.deadline());
+        let handle = self.context.open()?;
+        let deadline = self.context.deadline();
         handle.archive_url().ok_or_else(BrokerError::no_archive)?;
         self.context.check_leads(handle, group)?;
+
         let not_ready = || not_ready!("the state of group {group}");
         let coordinator = self.shared.coordinator.get().ok_or_else(not_ready)?;
         match step {

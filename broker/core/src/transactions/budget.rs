@@ -52,9 +52,11 @@ impl Transactions<'_> {
         let admit = |state: &TransactionState| {
             let parts = state.participant.parts();
             let sizes = parts.values().map(|part| (part.transaction.id.as_str(), 1));
-            let (new, all) = (u64::from(!parts.contains_key(&producer)), wide(parts.len()));
+            let new = u64::from(!parts.contains_key(&producer));
+            let all = wide(parts.len());
             self.context.admit_stored(budget, Operation::Write, ResourceKind::Transaction, new, all, sizes)
         };
+
         let shares = wanted.participants().into_iter().filter_map(|group| coordinator.read(group, admit));
         let shares: Result<_, _> = shares.filter_map(Result::transpose).collect();
         Ok(shares.map_err(|_| TransactionRefusal::Full)?)

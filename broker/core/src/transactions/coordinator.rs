@@ -113,16 +113,19 @@ impl TransactionCoordinator {
         if seeded!(FinishBeforeDecision) {
             Box::pin(self.finish_early(group, id, &command)).await;
         }
+
         let mut backoff = Backoff::until(deadline);
         loop {
             if let TransactionCommand::End { producer, end: TransactionEnd::Committed, .. } = command {
                 Box::pin(self.abort_if_lost(group, id, producer, deadline)).await?;
             }
+
             let error = match self.propose(group, command.clone(), deadline).await? {
                 Outcome::Transactional { producer, open } => return Ok((producer, open)),
                 Outcome::Refused(refusal) => BrokerError::from(&refusal),
                 outcome => return Err(BrokerError::unexpected(&outcome)),
             };
+
             match error {
                 BrokerError::Transaction(TransactionRefusal::NeedsProducerId) => {
                     command = command.with_spare(self.mint(deadline).await?);
@@ -133,6 +136,7 @@ impl TransactionCoordinator {
                 BrokerError::Transaction(TransactionRefusal::Held) | BrokerError::NotReady { .. } => {}
                 error => return Err(error),
             }
+
             if !backoff.pause(self).await {
                 return Err(error);
             }
@@ -152,6 +156,7 @@ impl TransactionCoordinator {
         if !self.node.status(coordinator_group).is_some_and(|status| status.serves) {
             read_barrier(&self.node, coordinator_group, self.left(deadline)).await?;
         }
+
         let open = self.read(coordinator_group, |state| {
             let phase = &state.coordinator.get(id).filter(|known| known.producer == producer)?.phase;
             Some((phase.open()?, phase.transaction()?.1.clone()))
@@ -164,14 +169,17 @@ impl TransactionCoordinator {
             let all = of_logs.chain(joined.consumers.values().copied());
             all.filter(|group| *group != coordinator_group).collect::<BTreeSet<_>>()
         };
+
         // A group is not lost while a replica here has its leader. So most commits need no current catalogue.
         let is_alive =
             |group: &GroupId| self.node.status(*group).is_some_and(|status| status.leader.is_some());
         if !others().iter().all(is_alive) && !self.node.confirm_catalogue(self.left(deadline)).await {
             return Err(not_ready!("the catalogue"));
         }
+
         let Some(lost) = others().into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
-        let (spare, time) = (Some(self.mint(deadline).await?), self.node.stamp(coordinator_group)?);
+        let spare = Some(self.mint(deadline).await?);
+        let time = self.node.stamp(coordinator_group)?;
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare, time };
         match self.propose(coordinator_group, abort, deadline).await? {
             Outcome::Transactional { .. } => {
@@ -240,10 +248,12 @@ impl TransactionCoordinator {
         else {
             return Ok(());
         };
+
         if seeded!(DoneBeforeFinish) {
             let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
             drop(self.propose(coordinator_group, done, deadline).await);
         }
+
         self.finish_everywhere(joined, decision, deadline).await?;
         // The next command of this producer follows in the same raft log, so nobody waits.
         let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
@@ -261,7 +271,8 @@ impl TransactionCoordinator {
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
         // The entry of the decision has finished the coordinator, but only if it had joined under its own id.
-        let (mut finished, mut is_complete) = (Some(decision.coordinator), true);
+        let mut finished = Some(decision.coordinator);
+        let mut is_complete = true;
         while joined.count() > 0 {
             let mut calls = Vec::new();
             for group in joined.participants() {
@@ -273,6 +284,7 @@ impl TransactionCoordinator {
                     deadline,
                 ));
             }
+
             let moved = join_all(calls).await;
             is_complete &= moved.iter().all(Option::is_some);
             joined = Joined { logs: moved.into_iter().flatten().flatten().collect(), ..Joined::default() };
@@ -317,6 +329,7 @@ impl TransactionCoordinator {
                 Call::Finish { decision: transaction.decision(*end, *time), logs: BTreeSet::new() },
             ))
         });
+
         let Some((participants, call)) = open.flatten() else { return };
         for group in participants {
             self.call(group, &call, self.effects.after(CALL_MAX)).await;
@@ -325,7 +338,8 @@ impl TransactionCoordinator {
 
     /// Has the leader of `group` answer a call. `None` if none has by the deadline. A lost group is [`Reply::Past`].
     pub(super) async fn call(&self, group: GroupId, call: &Call, deadline: Deadline) -> Option<Reply> {
-        let (mut backoff, mut named) = (Backoff::until(deadline), None);
+        let mut backoff = Backoff::until(deadline);
+        let mut named = None;
         loop {
             // An older catalogue may not know that a recovery has continued the group.
             if self.is_lost(group)
@@ -334,6 +348,7 @@ impl TransactionCoordinator {
             {
                 return Some(Reply::Past);
             }
+
             let reply = match named.take().or_else(|| place::leader_to_ask(&self.node, group)) {
                 Some(here) if here == self.node.identity().node => self.serve(group, call.clone()).await,
                 Some(to) => {
@@ -343,6 +358,7 @@ impl TransactionCoordinator {
                 }
                 None => Reply::Retry(None),
             };
+
             let Reply::Retry(leader) = reply else { return Some(reply) };
             named = leader;
             if !backoff.pause(self).await {
@@ -358,10 +374,12 @@ impl TransactionCoordinator {
     }
 
     async fn serve(&self, group: GroupId, call: Call) -> Reply {
-        let (leader, deadline) = (self.node.leader(group), self.effects.after(CALL_MAX));
+        let leader = self.node.leader(group);
+        let deadline = self.effects.after(CALL_MAX);
         if leader != Some(self.node.identity().node) {
             return Reply::Retry(leader);
         }
+
         let reply = match call {
             Call::Enter { id, producer, protocol, wanted, confirms } => {
                 self.enter(group, Writer { id: &id, producer, protocol }, &wanted, confirms, deadline).await
@@ -397,7 +415,10 @@ impl TransactionCoordinator {
             read_barrier(&self.node, group, self.left(deadline)).await.ok()?;
             return look_up();
         }
-        let (id, producer, time) = (writer.id.to_owned(), writer.producer, self.node.stamp(group).ok()?);
+
+        let id = writer.id.to_owned();
+        let producer = writer.producer;
+        let time = self.node.stamp(group).ok()?;
         let join = TransactionCommand::Join { id, producer, joined: wanted.clone(), time };
         match self.propose(group, join, deadline).await.ok()? {
             Outcome::Transactional { .. } => look_up(),
@@ -427,6 +448,7 @@ impl TransactionCoordinator {
             let phase = &state.coordinator.get(&id)?.phase;
             (phase.transaction()?.0.number == number).then(|| phase.open().is_some())
         })?;
+
         if is_open == Some(true) {
             // The timer of the coordinator repeats this if necessary, and finishes the abort.
             let time = self.node.stamp(group).ok()?;
@@ -446,11 +468,13 @@ impl TransactionCoordinator {
         logs: BTreeMap<LogId, GroupId>,
         deadline: Deadline,
     ) -> BTreeMap<LogId, Result<Permit, BrokerError>> {
-        let (mut permits, mut wanted) = (BTreeMap::new(), Joined::default());
+        let mut permits = BTreeMap::new();
+        let mut wanted = Joined::default();
         for (log, group) in logs {
             let known = self.read(group, |state| {
                 let part = state.participant.parts().get(&writer.producer.id)?;
-                let (transaction, follows_abort) = (&part.transaction, part.logs.get(&log)?.is_some());
+                let transaction = &part.transaction;
+                let follows_abort = part.logs.get(&log)?.is_some();
                 let permit = || Permit {
                     transaction: transaction.clone(),
                     follows_abort,
@@ -463,9 +487,11 @@ impl TransactionCoordinator {
                 None => drop(wanted.logs.insert(log, group)),
             }
         }
+
         if wanted.logs.is_empty() {
             return permits;
         }
+
         let asked = self.ask_coordinator(writer, &wanted, deadline).await;
         for (log, group) in wanted.logs {
             let permit = asked.as_ref().map_err(Clone::clone).and_then(|entered| {
@@ -511,11 +537,14 @@ impl TransactionCoordinator {
         if wanted.count() > TRANSACTION_LOGS_MAX {
             return Err(TransactionRefusal::TooLarge.into());
         }
+
         let coordinator_group =
             self.coordinator_group(writer.id, deadline).await?.ok_or(TransactionRefusal::UnknownProducer)?;
-        let (participants, mut confirmed_at) = (wanted.participants(), BTreeMap::new());
+        let participants = wanted.participants();
+        let mut confirmed_at = BTreeMap::new();
         loop {
-            let (Writer { id, producer, protocol }, confirms) = (writer, !confirmed_at.is_empty());
+            let Writer { id, producer, protocol } = writer;
+            let confirms = !confirmed_at.is_empty();
             let call =
                 Call::Enter { id: id.to_owned(), producer, protocol, wanted: wanted.clone(), confirms };
             let (transaction, missing, aborted_in) = match self.call(coordinator_group, &call, deadline).await
@@ -529,6 +558,7 @@ impl TransactionCoordinator {
                     return Err(not_ready!("group {coordinator_group}, the home of the transaction,"));
                 }
             };
+
             let may_have_forgotten = |group: &GroupId| {
                 self.read(*group, |state| state.participant.may_have_forgotten(&transaction)) == Some(true)
             };

@@ -29,7 +29,8 @@ impl Transactions<'_> {
     pub(crate) fn held(self) -> Result<Vec<OpenRecords>, BrokerError> {
         self.context.check_cluster(Operation::Describe)?;
         let node = self.context.open()?;
-        let (catalogue, statuses) = (node.catalogue(), node.group_status());
+        let catalogue = node.catalogue();
+        let statuses = node.group_status();
         let led: BTreeSet<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
         let oldest = |log| {
             let group =
@@ -39,6 +40,7 @@ impl Transactions<'_> {
         let mut held: Vec<OpenRecords> =
             node.readers().logs_in_transactions().into_iter().filter_map(oldest).collect();
         let copied = held.iter().filter(|open| open.owner == Owner::Copied);
+
         *self.shared.copied_since.lock() = copied.map(|open| ((open.log, open.first), open.since)).collect();
         held.sort_by_key(|open| open.since);
         Ok(held)
@@ -55,6 +57,7 @@ impl Transactions<'_> {
         let node = self.context.open()?;
         let has_logs =
             |known: &Catalogue| known.channels().any(|one| one.is_live() && one.groups.contains(&group));
+
         // A group without logs may have no leader for good.
         if !has_logs(&node.catalogue())
             && self.context.catch_up_catalogue().await
@@ -62,6 +65,7 @@ impl Transactions<'_> {
         {
             return Ok(Vec::new());
         }
+
         self.context.check_leads(node, group)?;
         read_barrier(node, group, self.context.limits().request).await?;
         let catalogue = node.catalogue();
@@ -75,11 +79,13 @@ impl Transactions<'_> {
                 && place::group_of(&catalogue, *log) == Ok(group)
                 && self.may_see(&catalogue, *log)
         });
+
         let open = logs.flat_map(|log| self.open_records(node, group, log, count));
         let wanted = open.filter(|open| {
             Some((open.log, open.first)) > after && (generation.is_some() || open.owner == Owner::Copied)
         });
         let page = wanted.take(TRANSACTIONS_PER_ANSWER_MAX).collect();
+
         // The client could not ask a child that the catalogue lacks.
         let splits = node.readers().splits(group).unwrap_or_default();
         if splits.all().iter().any(|split| catalogue.group(split.plan.child).is_none()) {
@@ -91,10 +97,12 @@ impl Transactions<'_> {
     /// Aborts the copied transaction of `producer` in `log`. Needs `alter` on the cluster, as its copy did.
     pub(super) async fn abort_copied(self, log: LogId, producer: ProducerId) -> Result<(), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        let (node, within) = (self.context.open()?, self.context.limits().request);
+        let node = self.context.open()?;
+        let within = self.context.limits().request;
         let group = self.context.led_group(node, log)?;
         place::check_not_mirrored(&node.catalogue(), log.generation)?;
         log_barrier(node, group, log, within).await?;
+
         let (reader, _) = self.context.reader(log, false).await?;
         let of = node.catalogue().affected([log]);
         if !reader.transactions(|known| known.open().contains_key(&producer)) {
@@ -103,7 +111,9 @@ impl Transactions<'_> {
             );
             return self.context.record_repetition(EventKind::Trim, text).await;
         }
-        let (end, time) = (TransactionEnd::Aborted, node.stamp(group)?);
+
+        let end = TransactionEnd::Aborted;
+        let time = node.stamp(group)?;
         let command = TransactionCommand::EndCopied { log, producer, end, time };
         match node.submit(group, Command::Transactions(command), within).await? {
             Outcome::TransactionsChanged => {}
@@ -112,6 +122,7 @@ impl Transactions<'_> {
             }
             outcome => return Err(BrokerError::of_refusal(&outcome)),
         }
+
         let text = format!("aborted the copied transaction of producer {producer} in {of}");
         self.context.record_event(EventKind::Trim, text).await
     }
@@ -124,15 +135,19 @@ impl Transactions<'_> {
         let mut open: Vec<_> =
             reader.transactions(|known| known.open().iter().map(|(id, open)| (*id, *open)).collect());
         open.sort_by_key(|(_, open)| open.first);
-        let (last_stable_offset, high_watermark) = (reader.stable_end(), reader.end());
+
+        let last_stable_offset = reader.stable_end();
+        let high_watermark = reader.end();
         let described = open.into_iter().take(count).filter_map(|(id, open)| {
             let transaction = state.read(|state| {
                 let part = state.participant.parts().get(&id).filter(|part| part.logs.contains_key(&log));
                 part.map(|part| part.transaction.clone())
             });
+
             // It may have moved or ended meanwhile.
             place::check_stays(node, group, log).ok()?;
             reader.transactions(|known| known.open().get(&id) == Some(&open)).then_some(())?;
+
             let (owner, since) = if let Some(transaction) = transaction {
                 let is_shown = transaction.coordinator != GroupId::META
                     && self.context.may(Operation::Describe, ResourceKind::Transaction, &transaction.id);
@@ -142,7 +157,9 @@ impl Transactions<'_> {
                 let seen = self.shared.copied_since.lock().get(&(log, open.first)).copied();
                 (Owner::Copied, seen.unwrap_or_else(|| self.context.time()))
             };
-            let (first, producer) = (open.first, ProducerEpoch { id, epoch: open.epoch });
+
+            let first = open.first;
+            let producer = ProducerEpoch { id, epoch: open.epoch };
             Some(OpenRecords { log, first, last_stable_offset, high_watermark, producer, owner, since })
         });
         described.collect()

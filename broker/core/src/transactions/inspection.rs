@@ -82,6 +82,7 @@ impl<'a> Transactions<'a> {
             last_time: last.append_time,
             open_from: open.remove(&id).map(|open| open.first),
         });
+
         let mut all: Vec<ProducerInfo> = known.collect();
         all.extend(open.into_iter().map(|(id, open)| ProducerInfo {
             producer: ProducerEpoch { id, epoch: open.epoch },
@@ -123,11 +124,13 @@ impl<'a> Transactions<'a> {
                 Phase::Idle | Phase::Open { .. } | Phase::Ending { .. } => Err(not_aborted()),
             };
         }
+
         // An open transaction blocks readers, so its abort is a repair: it is slowed down, but never refused.
         self.context.pace_changes(1).await;
         let time = coordinator.node.stamp(group)?;
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare: None, time };
         let (run, open) = coordinator.decide(group, id, abort, Cause::Operator, deadline).await?;
+
         // The producer may have ended it first. An abort leaves the next run, with nothing open.
         let is_aborted = coordinator.read(group, |state| {
             let now = state.coordinator.get(id);
@@ -135,9 +138,11 @@ impl<'a> Transactions<'a> {
                 now.previous == Some(known.producer) && now.last == Some(TransactionEnd::Aborted)
             })
         });
+
         if run == known.producer || open.is_some() || is_aborted != Some(true) {
             return Err(not_aborted());
         }
+
         let text = format!("aborted transaction {number} of {}", quoted(id));
         let (recorded, settled) = tokio::join!(
             biased;
@@ -192,10 +197,14 @@ impl<'a> Transactions<'a> {
         if group == GroupId::META || !node.catalogue().may_coordinate(group) {
             return Ok(Vec::new());
         }
+
         self.context.check_leads(node, group)?;
         read_barrier(node, group, self.context.limits().request).await?;
         let state = node.readers().transactions(group).ok_or(ProposeError::NoLeader { group })?;
-        let (catalogue, mut after, mut found) = (node.catalogue(), after.map(str::to_owned), Vec::new());
+        let catalogue = node.catalogue();
+        let mut after = after.map(str::to_owned);
+        let mut found = Vec::new();
+
         // In steps, because apply waits for each.
         while found.len() < count {
             let step: Vec<TransactionSummary> = state.read(|state| {
@@ -207,6 +216,7 @@ impl<'a> Transactions<'a> {
                     .map(|(id, known)| summary(group, id, known))
                     .collect()
             });
+
             let Some(last) = step.last() else { break };
             after = Some(last.id.clone());
             // A raft group that was lost for a while may have ids that have moved since.
@@ -215,6 +225,7 @@ impl<'a> Transactions<'a> {
                     && catalogue.claim(&coordinator_name(&one.id)).is_none_or(|claim| claim.group == group)
             }));
         }
+
         found.truncate(count);
         Ok(found)
     }

@@ -111,7 +111,9 @@ impl LateBatches {
         if seeded!(AcceptLateBatch) {
             return Ok(());
         }
-        let (producer, number) = (permit.transaction.producer, permit.transaction.number);
+
+        let producer = permit.transaction.producer;
+        let number = permit.transaction.number;
         let mut known = self.known.lock();
         let last = known.remove(&key).filter(|last| last.epoch == producer.epoch);
         let last = last.filter(|last| last.proof != Proof::Doubtful(sequence));
@@ -198,7 +200,8 @@ impl Exemptions {
     /// Whether no other connection has had a batch that begins this transaction in `log`. A new leader of its `group`
     /// knows that only once it has applied the entries of the last one.
     pub(crate) fn claim(&self, node: &NodeHandle, group: GroupId, log: LogId, permit: &Permit) -> bool {
-        let (id, number) = (permit.transaction.producer.id, permit.transaction.number);
+        let id = permit.transaction.producer.id;
+        let number = permit.transaction.number;
         let mut known = self.0.lock();
         if known.len() >= KNOWN_MAX {
             known.pop_first();
@@ -217,7 +220,8 @@ mod tests {
     #[test]
     fn a_connection_forgets_earlier_producers_but_no_doubt_and_no_log_of_its_current_one() {
         let known = |proof| StreamProof { epoch: 0, number: 1, proof };
-        let (mut all, doubted) = (BTreeMap::new(), (ProducerId(0), 0));
+        let mut all = BTreeMap::new();
+        let doubted = (ProducerId(0), 0);
         remember(&mut all, doubted, known(Proof::Refused(7, 7)));
         for producer in 1..20_000 {
             remember(&mut all, (ProducerId(producer), 0), known(Proof::Trusted));

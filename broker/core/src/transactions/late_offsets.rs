@@ -52,12 +52,14 @@ impl LateOffsets {
         if seeded!(AcceptLateOffsets) {
             return true;
         }
+
         let mut known = self.0.lock();
         let staged = known.staged.get(&(open.producer.id, group)).copied();
         let has_staged = |number| finished == LastFinished::Number(number) || number == open.number;
         if finished == LastFinished::Never || staged.is_some_and(has_staged) {
             return true;
         }
+
         let mut hasher = DefaultHasher::new();
         (open.producer.id, open.number, request).hash(&mut hasher);
         let is_repeated = known.refused.contains(&hasher.finish());
@@ -72,7 +74,8 @@ impl LateOffsets {
 
     /// The connection has staged offsets of the `open` transaction in `group`.
     pub(crate) fn staged(&self, group: GroupId, open: &Transaction) {
-        let (key, staged) = ((open.producer.id, group), &mut self.0.lock().staged);
+        let key = (open.producer.id, group);
+        let staged = &mut self.0.lock().staged;
         if staged.len() >= KNOWN_MAX && !staged.contains_key(&key) {
             staged.pop_first();
         }

@@ -43,6 +43,7 @@ impl Peers {
         let (sender, receiver) = oneshot::channel();
         let mut bytes = FieldWriter::new();
         bytes.put(&group).put(call);
+
         let needs_task = {
             let mut queues = self.0.lock();
             let queue = queues.entry(to).or_default();
@@ -54,6 +55,7 @@ impl Peers {
             queue.open += usize::from(needs_task);
             needs_task
         };
+
         if needs_task {
             node.executor().spawn(Box::pin(self.clone().drain(node.clone(), to)));
         }
@@ -78,7 +80,10 @@ impl Peers {
     fn take(&self, to: NodeId) -> Option<(Vec<Opaque>, Vec<oneshot::Sender<Reply>>)> {
         let mut queues = self.0.lock();
         let queue = queues.entry(to).or_default();
-        let (mut calls, mut senders, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut calls = Vec::new();
+        let mut senders = Vec::new();
+        let mut bytes = 0;
+
         while calls.len() < CALLS_MAX
             && bytes < RPC_BYTES
             && let Some((call, sender)) = queue.waiting.pop_front()
@@ -89,6 +94,7 @@ impl Peers {
                 senders.push(sender);
             }
         }
+
         queue.open -= usize::from(calls.is_empty());
         (!calls.is_empty()).then_some((calls, senders))
     }

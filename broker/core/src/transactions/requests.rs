@@ -68,21 +68,24 @@ impl<'a> Transactions<'a> {
         timeout_ms: i32,
         named: Option<ProducerEpoch>,
     ) -> Result<ProducerEpoch, BrokerError> {
-        let (coordinator, deadline) =
-            (self.check_transaction(Operation::Write, id)?, self.context.deadline());
+        let coordinator = self.check_transaction(Operation::Write, id)?;
+        let deadline = self.context.deadline();
         let max_ms = u32::try_from(self.context.limits().transaction_timeout.as_millis()).unwrap_or(u32::MAX);
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| (1..=max_ms).contains(ms));
         let timeout_ms = timeout_ms.ok_or(TransactionRefusal::Timeout { max_ms })?;
         let group = claim_coordinator(coordinator, id, deadline).await?;
         self.context.check_leads(&coordinator.node, group)?;
+
         let is_known = coordinator.read(group, |state| state.coordinator.get(id).is_some()) == Some(true);
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
-        let (owner, time) = (self.context.limited_client().cloned(), coordinator.node.stamp(group)?);
+        let owner = self.context.limited_client().cloned();
+        let time = coordinator.node.stamp(group)?;
         let init = TransactionCommand::Init { id: id.to_owned(), owner, named, timeout_ms, spare, time };
         let decided = coordinator.decide(group, id, init, Cause::Fenced, deadline).await;
         if matches!(decided, Err(BrokerError::Transaction(TransactionRefusal::TooManyIds))) {
             self.shared.budgets.ids.note_refused(self.context.limited_client().cloned(), 0);
         }
+
         let (producer, _) = decided?;
         coordinator.settle(group, id, deadline).await.map(|()| producer)
     }
@@ -120,6 +123,7 @@ impl<'a> Transactions<'a> {
                 format!("the consumer group has {} bytes, allowed are 1 to {TEXT_BYTES_MAX}", name.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
+
         let not_ready = || not_ready!("the coordinator of the consumer group");
         // With an old catalogue, the transaction could name another raft group than the one that gets the offsets.
         let is_current = node.catalogue().claim(name).is_some()
@@ -151,9 +155,11 @@ impl<'a> Transactions<'a> {
         let command = TransactionCommand::End { id: id.to_owned(), producer, end, rule, spare: None, time };
         let cause = if end == TransactionEnd::Committed { Cause::Commit } else { Cause::Abort };
         let ended = coordinator.decide(group, id, command, cause, deadline).await;
+
         if let Err(BrokerError::Transaction(TransactionRefusal::OtherOpen { open })) = ended {
             session.note(id, open);
         }
+
         let (producer, _) = ended?;
         coordinator.settle(group, id, deadline).await.map(|()| producer)
     }
@@ -168,6 +174,7 @@ impl<'a> Transactions<'a> {
         if joined.count() > TRANSACTION_LOGS_MAX {
             return Err(TransactionRefusal::TooLarge.into());
         }
+
         let deadline = self.context.deadline();
         let (coordinator, group) = self.locate(Operation::Write, id, deadline).await?;
         let time = coordinator.node.stamp(group)?;
@@ -203,6 +210,7 @@ impl<'a> Transactions<'a> {
                 format!("the transactional id has {} bytes, allowed are 1 to {TEXT_BYTES_MAX}", id.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
+
         let coordinator =
             self.context.open()?.catalogue().has_transactions().then(|| self.shared.coordinator.get());
         let not_ready = || not_ready!("the support for transactions, which needs all nodes upgraded,");
@@ -216,7 +224,8 @@ async fn claim_coordinator(
     id: &str,
     deadline: Deadline,
 ) -> Result<GroupId, BrokerError> {
-    let (node, name) = (&coordinator.node, coordinator_name(id));
+    let node = &coordinator.node;
+    let name = coordinator_name(id);
     let catalogue = node.catalogue();
     if catalogue.claim(&name).is_none() {
         let group = catalogue.coordinator_group(&name).ok_or_else(no_coordinator)?;

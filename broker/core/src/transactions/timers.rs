@@ -72,8 +72,10 @@ fn advance(
     coordinator: &TransactionCoordinator,
     before: &BTreeMap<(GroupId, Timed), Duration>,
 ) -> BTreeMap<(GroupId, Timed), Duration> {
-    let (node, now) = (&coordinator.node, coordinator.effects.now());
-    let (mut after, mut actions) = (BTreeMap::new(), Vec::new());
+    let node = &coordinator.node;
+    let now = coordinator.effects.now();
+    let mut after = BTreeMap::new();
+    let mut actions = Vec::new();
     for group in node.groups() {
         let leads = node.leader(group) == Some(node.identity().node);
         coordinator.read(group, |state| {
@@ -86,6 +88,7 @@ fn advance(
             }
         });
     }
+
     // Those that have waited longest, so that actions which fail again and again starve no others.
     actions.sort_by_key(|(due, ..)| *due);
     for (_, group, timed, transaction) in actions.into_iter().take(ACTIONS_MAX) {
@@ -109,6 +112,7 @@ fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Opt
         }
         Phase::Idle => None,
     });
+
     let parts = state.participant.parts().values().map(move |part| {
         let transaction = &part.transaction;
         (
@@ -117,6 +121,7 @@ fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Opt
             Some(transaction),
         )
     });
+
     let holds = state.coordinator.holds().iter().map(|token| (Timed::Hold(*token), HOLD_MAX, None));
     let hour =
         (!state.coordinator.ids().is_empty()).then(|| (Timed::Hour(state.coordinator.hour()), HOUR, None));
@@ -161,12 +166,14 @@ async fn act(
                     ([coordinator_group].into(), Call::Overdue { id: transaction.id.clone(), number })
                 }
             };
+
             let replies = join_all(
                 coordinators
                     .into_iter()
                     .map(|coordinator_group| coordinator.call(coordinator_group, &call, deadline)),
             )
             .await;
+
             if replies.iter().any(|reply| *reply != Some(Reply::Past)) {
                 return;
             }

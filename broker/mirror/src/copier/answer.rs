@@ -61,20 +61,24 @@ impl Answer {
     /// not cut its first batch.
     #[must_use]
     pub fn read(data: PartitionData, from: Offset, is_sole: bool) -> (Self, Option<Fault>) {
-        let (start, source_end) = (offset(data.log_start_offset), offset(data.high_watermark));
+        let start = offset(data.log_start_offset);
+        let source_end = offset(data.high_watermark);
         let mut all = data.records.joined();
         let mut answer = Self { start: start.min(source_end), source_end, next: from, ..Self::default() };
-        let (mut rest, mut taken) = (all.clone(), 0);
+        let mut rest = all.clone();
+        let mut taken = 0;
         let problem = loop {
             let batch = match take_batch(&mut rest, is_sole) {
                 Ok(Some(batch)) => batch,
                 other => break other.err(),
             };
-            let ((base, end), size) = (range(batch.header()), batch.bytes().len());
+            let (base, end) = range(batch.header());
+            let size = batch.bytes().len();
             if taken == 0 && end <= from && !rest.is_empty() {
                 all.advance(size);
                 continue;
             }
+
             // No checksum covers the base offset.
             if end <= answer.next
                 || taken > 0 && base < answer.next
@@ -85,10 +89,13 @@ impl Answer {
             if taken > 0 && taken + size > ENTRY_BYTES {
                 break None;
             }
+
             taken += size;
             answer.records += u64::from(batch.count());
-            (answer.next, answer.last_epoch) = (end, Some(batch.header().leader_epoch));
+            answer.next = end;
+            answer.last_epoch = Some(batch.header().leader_epoch);
         };
+
         if taken == 0 {
             return (answer, problem.map(|problem| Fault::BadBatch { offset: from, problem }));
         }
@@ -104,12 +111,14 @@ impl Answer {
         let Ok(Some(theirs)) = AnyBatch::take_first(&mut self.batches.clone(), BatchLimits::CAP) else {
             return Ok(None);
         };
-        let (ours, found) = (own.header(), theirs.header());
+        let ours = own.header();
+        let found = theirs.header();
         let (base, end) = range(ours);
         let thinned = |epoch| if compacts { Ok(epoch) } else { Err(Fault::Thinned { offset: base }) };
         if range(found).0 >= end || is_filler(found) {
             return thinned(None);
         }
+
         let name = |header: &BatchHeader| (range(header), header.is_control(), header.producer_id);
         if name(ours) == name(found) {
             let is_same = match own.is_control() {
@@ -119,6 +128,7 @@ impl Answer {
             if is_same {
                 return Ok(Some(found.leader_epoch));
             }
+
             // Compaction removes records, sets a delete horizon, or takes a batch out of its transaction.
             // Each replica of Kafka does so at its own time, so two compacted batches may differ, too.
             let is_rewritten = ours.record_count != found.record_count
@@ -129,6 +139,7 @@ impl Answer {
                 return thinned(Some(found.leader_epoch));
             }
         }
+
         // A halt stores this text unencrypted, so it has no checksum. That would reveal a short record.
         let evidence = format!(
             "its batch at offset {} differs from that of the copy at offset {base}",
@@ -144,7 +155,8 @@ impl Answer {
 
     /// The answer from its last batch with records below `end` on, and the last offset of that batch.
     pub(super) fn last_below(&self, end: Offset) -> Option<(Self, Offset)> {
-        let (mut at, mut found) = (0, None);
+        let mut at = 0;
+        let mut found = None;
         for header in self.headers().take_while(|header| range(header).1 <= end) {
             if !header.is_control() && !is_filler(&header) {
                 found = Some((at, Offset(range(&header).1.get().saturating_sub(1))));
@@ -172,10 +184,12 @@ impl Answer {
             None if self.start == self.source_end => self.start,
             None => self.start.min(end),
         };
+
         let start = if seeded!(MirrorNoTrim) { Offset::ZERO } else { start };
         if self.batches.is_empty() && start <= copy.start {
             return Ok(None);
         }
+
         // Only a record that the copy keeps can lack its tombstone.
         let keeps_records = start.max(copy.start) < end;
         let is_late = copy.is_late && start <= end && !seeded!(MirrorNoDeadline);
@@ -192,7 +206,9 @@ impl Answer {
 
     /// Whether an offset has no record. Fails if that offset may have had the marker of a transaction in the copy.
     fn lacks_records(&self, copy: &Position) -> Result<bool, Fault> {
-        let (mut open, mut next, mut lacks) = (copy.open.clone(), copy.end, false);
+        let mut open = copy.open.clone();
+        let mut next = copy.end;
+        let mut lacks = false;
         for header in self.headers() {
             let (base, end) = range(&header);
             let is_gap = base > next || is_filler(&header);
@@ -202,6 +218,7 @@ impl Answer {
             if header.is_control() {
                 open.remove(&ProducerId(header.producer_id));
             }
+
             lacks |= is_gap || header.record_count <= header.last_offset_delta;
             next = end;
         }
@@ -240,6 +257,7 @@ fn take_batch(rest: &mut Bytes, must_be_whole: bool) -> Result<Option<AnyBatch>,
     if let Some(magic) = rest.get(CHAIN_FROM).filter(|magic| **magic != MAGIC) {
         return Err(format!("it has message format {magic}, expected {MAGIC}"));
     }
+
     let batch = match AnyBatch::take_first(rest, BatchLimits::CAP) {
         Ok(Some(batch)) => batch,
         Ok(None) => return Ok(None),
@@ -253,6 +271,7 @@ fn take_batch(rest: &mut Bytes, must_be_whole: bool) -> Result<Option<AnyBatch>,
         Err(BatchError::Crc { .. }) => return Err("its bytes do not match its checksum".to_owned()),
         Err(error) => return Err(format!("its header is invalid ({error})")),
     };
+
     if batch.last_offset().is_none_or(|last| last >= offset(i64::MAX)) {
         return Err("its offsets are negative or too large".to_owned());
     }

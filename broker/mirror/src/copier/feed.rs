@@ -200,10 +200,12 @@ impl State {
         if !self.alone.is_empty() || !self.slots.values().any(Slot::is_ready) {
             return None;
         }
+
         let mut changed = std::mem::take(&mut self.changed);
         if session.is_new() {
             changed.extend(self.slots.iter().map(|(ticket, slot)| (*ticket, slot.wanted.target.clone())));
         }
+
         let change = |(ticket, target)| {
             let asked = self.slots.get_mut(&ticket).and_then(|slot| {
                 if session.is_new() || !slot.is_ready() {
@@ -213,6 +215,7 @@ impl State {
             });
             (ticket, target, asked)
         };
+
         let changes = changed.into_iter().map(change).collect();
         let (request, postponed) = session.request(changes);
         self.changed.extend(postponed);
@@ -226,17 +229,22 @@ impl State {
         if matches!(slot.phase, Phase::Ended(_)) {
             return;
         }
+
         slot.enter(Phase::Heard, self.heard_at);
-        let (seen, has_batches) = (Seen { end: answer.source_end, at }, !answer.batches.is_empty());
+        let seen = Seen { end: answer.source_end, at };
+        let has_batches = !answer.batches.is_empty();
         let before = slot.seen.replace(seen);
         if !has_batches && slot.start == answer.start && before.is_some_and(|before| before.end == seen.end) {
             return;
         }
-        (slot.start, slot.wanted.from) = (answer.start, answer.next);
+
+        slot.start = answer.start;
+        slot.wanted.from = answer.next;
         slot.wanted.last_epoch = answer.last_epoch.unwrap_or(slot.wanted.last_epoch);
         slot.deliveries.push_back(Delivery { answer, before, seen, _memory: memory });
         slot.filled.notify_one();
         self.changed.insert(ticket, slot.wanted.target.clone());
+
         if slot.wanted.is_probe && has_batches {
             self.end(ticket, Ended::Refused(ApiKey::Fetch, ErrorCode::NONE));
         } else if !slot.is_ready() {
@@ -267,12 +275,14 @@ impl Subscription {
     fn take(&self) -> Option<Result<Delivery, Ended>> {
         let state = &mut *locked(&self.feed.state);
         let slot = state.slots.get_mut(&self.ticket)?;
-        let (was_ready, delivery) = (slot.is_ready(), slot.deliveries.pop_front());
+        let was_ready = slot.is_ready();
+        let delivery = slot.deliveries.pop_front();
         slot.is_busy = delivery.is_some();
         if !was_ready && slot.is_ready() {
             state.changed.insert(self.ticket, slot.wanted.target.clone());
             self.feed.signals.work.notify_one();
         }
+
         match (delivery, &slot.phase) {
             (None, Phase::Ended(ended)) => Some(Err(ended.clone())),
             (delivery, _) => delivery.map(Ok),
@@ -298,13 +308,18 @@ impl Drop for Subscription {
 
 impl Feed {
     pub(super) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
-        let (mut state, filled) = (locked(&self.state), Arc::new(Notify::new()));
+        let mut state = locked(&self.state);
+        let filled = Arc::new(Notify::new());
         state.last_ticket += 1;
-        let (ticket, phase) = (state.last_ticket, state.closed.clone().map_or(Phase::Unheard, Phase::Ended));
+
+        let ticket = state.last_ticket;
+        let phase = state.closed.clone().map_or(Phase::Unheard, Phase::Ended);
         state.changed.insert(ticket, wanted.target.clone());
         state.alone.extend(wanted.begins_alone.then_some(ticket));
         state.wait_ms = WAIT_MS.0;
-        let (deliveries, start) = (VecDeque::new(), Offset::ZERO);
+
+        let deliveries = VecDeque::new();
+        let start = Offset::ZERO;
         let slot = Slot {
             wanted,
             phase,
@@ -314,6 +329,7 @@ impl Feed {
             seen: None,
             filled: Arc::clone(&filled),
         };
+
         state.slots.insert(ticket, slot);
         self.signals.work.notify_one();
         Subscription { feed: Arc::clone(self), ticket, filled }
@@ -354,11 +370,13 @@ impl Feed {
         address: &str,
         has_ids: bool,
     ) -> Result<Infallible, SourceError> {
-        let (client, memory) = (shared.client(), shared.memory());
+        let client = shared.client();
+        let memory = shared.memory();
         let mut connection = shared.wait_for_broker(Box::pin(client.connect(Some(address)))).await?;
         if !has_ids {
             connection.limit_version(ApiKey::Fetch, BY_NAME_VERSION);
         }
+
         let mut session = Session::default();
         loop {
             let part = memory.bytes() / RESPONSES_HELD;
@@ -366,17 +384,20 @@ impl Feed {
                 self.signals.work.notified().await;
                 continue;
             }
+
             let max_bytes = i32::try_from(part.max(16 * KIB).min(shared.burst_bytes())).unwrap_or(i32::MAX);
             let limited = |request| FetchRequest { min_bytes: 1, max_bytes, ..request };
             let alone = locked(&self.state).next_alone();
             if let Some(change) = alone {
-                let (ticket, mut none) = (change.0, Session::none());
+                let ticket = change.0;
+                let mut none = Session::none();
                 let request = limited(none.request(vec![change]).0);
                 let fetched = self.fetch(shared, &mut connection, &mut none, request).await;
                 self.end_alone(ticket, fetched.as_ref().err());
                 fetched?;
                 continue;
             }
+
             let request = locked(&self.state).request(&mut session);
             match request {
                 Some(request) => self.fetch(shared, &mut connection, &mut session, limited(request)).await?,
@@ -405,17 +426,20 @@ impl Feed {
         session: &mut Session,
         request: FetchRequest,
     ) -> Result<(), SourceError> {
-        let (at, is_incremental) = (shared.mirrors.handle.append_time(), !session.is_new());
+        let at = shared.mirrors.handle.append_time();
+        let is_incremental = !session.is_new();
         let response = shared.wait_for_broker(Box::pin(connection.ask(request))).await?;
         let FetchResponse { error_code, throttle_time_ms, .. } = response;
         if error_code != ErrorCode::NONE && is_incremental {
             session.reset();
             return Ok(());
         }
+
         shared.client().check(ApiKey::Fetch, "all partitions", error_code)?;
         let answers = session.answers(response);
         let bytes = answers.iter().flat_map(|(_, data)| &data.records.0).map(Bytes::len).sum();
         let outside = self.hand_out(answers, at, bytes);
+
         // A throttled response is empty, whatever has changed.
         if is_incremental && !session.is_new() && throttle_time_ms <= 0 {
             locked(&self.state).heard_at = at;
@@ -423,6 +447,7 @@ impl Feed {
         if !outside.is_empty() {
             Box::pin(self.tell_bounds(connection, &outside)).await?;
         }
+
         shared.pause(bytes, Duration::from_millis(u64::try_from(throttle_time_ms).unwrap_or(0))).await;
         Ok(())
     }
@@ -444,7 +469,8 @@ impl Feed {
             if ![ErrorCode::NONE, ErrorCode::OFFSET_OUT_OF_RANGE].contains(&data.error_code) {
                 state.end(ticket, Ended::Refused(ApiKey::Fetch, data.error_code));
             } else if data.diverging_epoch.end_offset >= 0 {
-                let (epoch, end) = (data.diverging_epoch.epoch, data.diverging_epoch.end_offset);
+                let epoch = data.diverging_epoch.epoch;
+                let end = data.diverging_epoch.end_offset;
                 let evidence = format!(
                     "its leader epoch {epoch} ends at offset {end}, and the copy ends in epoch {last_epoch}"
                 );
@@ -465,6 +491,7 @@ impl Feed {
                 } else {
                     Arc::clone(&memory)
                 };
+
                 state.deliver(ticket, answer, at, memory);
                 if let Some(fault) = fault {
                     state.end(ticket, Ended::Failed(fault));
@@ -507,19 +534,23 @@ async fn list_offsets(
 ) -> Result<Vec<Result<Offset, ErrorCode>>, SourceError> {
     let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (_, Wanted { target, leader_epoch, .. }) in partitions {
-        let (partition_index, current_leader_epoch) = (target.partition, *leader_epoch);
+        let partition_index = target.partition;
+        let current_leader_epoch = *leader_epoch;
         let asked = ListOffsetsPartition { partition_index, current_leader_epoch, timestamp };
         topics.entry(&target.topic).or_default().push(asked);
     }
+
     let mut request = ListOffsetsRequest { timeout_ms: 10_000, ..ListOffsetsRequest::default() };
     for (name, partitions) in topics {
         request.topics.push(ListOffsetsTopic { name: name.to_owned(), partitions });
     }
+
     let response = connection.ask(request).await?;
     let mut found = BTreeMap::new();
     for topic in &response.topics {
         found.extend(topic.partitions.iter().map(|one| ((topic.name.as_str(), one.partition_index), one)));
     }
+
     let results = partitions.iter().map(|(_, Wanted { target, .. })| {
         match found.get(&(&*target.topic, target.partition)) {
             Some(one) if one.error_code != ErrorCode::NONE => Err(one.error_code),

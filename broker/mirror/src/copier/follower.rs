@@ -66,7 +66,8 @@ impl Follower {
             id: catalogue.link(log.generation)?.topic,
             partition: i32::try_from(log.partition.get()).ok()?,
         };
-        let (upstream, tracker) = (Arc::clone(upstream), Arc::clone(tracker));
+        let upstream = Arc::clone(upstream);
+        let tracker = Arc::clone(tracker);
         Some(Self { upstream, log, target, tracker, failing: None, backoff: BACKOFF.0, news: None })
     }
 
@@ -78,7 +79,8 @@ impl Follower {
                 stale = self.upstream.last_lookup();
                 Box::pin(self.note_fault(fault)).await;
             } else {
-                (self.failing, stale) = (None, self.upstream.last_lookup());
+                self.failing = None;
+                stale = self.upstream.last_lookup();
                 self.tracker.set_fault(None);
             }
             self.mirrors().effects().sleep(self.backoff).await;
@@ -98,10 +100,12 @@ impl Follower {
 
     /// Halts the log if the fault has lasted long enough.
     async fn note_fault(&mut self, fault: Fault) {
-        let (now, log) = (self.mirrors().effects().now(), self.log);
+        let now = self.mirrors().effects().now();
+        let log = self.log;
         let earlier = self.failing.take().filter(|(earlier, _)| earlier.code() == fault.code());
         let since = earlier.map_or(now, |(_, since)| since);
         self.tracker.set_fault(Some(&fault));
+
         let handle = &self.mirrors().handle;
         if fault.patience().is_some_and(|patience| now.saturating_sub(since) >= patience)
             && let Ok(group) = tidelog_broker::current_group(handle, &handle.catalogue(), log)
@@ -125,10 +129,12 @@ impl Follower {
         if !seeded!(MirrorTrustsSource) {
             wanted.last_epoch = Box::pin(self.check_last_batch(&feed, &wanted)).await?;
         }
+
         loop {
             let subscription = Arc::new(feed.subscribe(wanted.clone()));
             self.tracker.note(end, None);
             self.tracker.watch(&subscription);
+
             // An old source tells its log start only through `ListOffsets`.
             let start = if wanted.from > end { wanted.from } else { Offset::ZERO };
             let ended = loop {
@@ -137,17 +143,21 @@ impl Follower {
                     Err(ended) => break ended,
                 };
                 delivery.answer.start = delivery.answer.start.max(start);
+
                 let before = end;
                 end = Box::pin(self.store(end, &delivery)).await?;
                 if end > before || end == delivery.seen.end {
-                    (self.failing, self.backoff) = (None, BACKOFF.0);
+                    self.failing = None;
+                    self.backoff = BACKOFF.0;
                     self.tracker.set_fault(None);
                 }
             };
+
             self.tracker.note(end, subscription.seen());
             match ended {
                 Ended::Outside { start, .. } if start > end.max(wanted.from) => {
-                    (wanted.from, wanted.last_epoch) = (start, -1);
+                    wanted.from = start;
+                    wanted.last_epoch = -1;
                 }
                 Ended::OtherEpoch { epoch, end: epoch_end, fault } if end == wanted.from => {
                     if !Box::pin(self.may_have_forgotten(&feed, &wanted, epoch, epoch_end)).await? {
@@ -178,9 +188,11 @@ impl Follower {
             return Err(self.upstream.shared.client().unanswered(ApiKey::Metadata, &self.subject()).into());
         };
         let found = if listed.topic_id == ChannelUuid(0) { expected } else { listed.topic_id };
+
         if ![found, ChannelUuid(0)].contains(&expected) && !seeded!(MirrorTrustsSource) {
             return Err(Fault::Recreated { expected, found });
         }
+
         let address = metadata.leader(topic, partition).map_err(|code| match code {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Fault::Deleted,
             code => self.refused(ApiKey::Metadata, code),
@@ -203,10 +215,12 @@ impl Follower {
         if self.mirrors().handle.log_start(self.log) >= Some(next.from) {
             return Ok(-1);
         }
+
         let from = Offset(next.from.get().saturating_sub(1));
         // A restore has replaced the epochs by 0.
         let own =
             reader.epoch_at(from).map(|epoch| epoch.0).filter(|epoch| *epoch > 0 || marks.began_at.is_some());
+
         // Thousands of logs may wait for the source, so none keeps its batch meanwhile.
         let Some(size) = self.batch_at(from).await?.map(|batch| batch.bytes().len()) else {
             return Ok(own.unwrap_or(-1));
@@ -217,6 +231,7 @@ impl Follower {
             is_probe: true,
             ..next.clone()
         });
+
         let theirs = loop {
             match probe.next().await {
                 Ok(delivery) if delivery.answer.start > from => break None,
@@ -229,6 +244,7 @@ impl Follower {
                 Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
             }
         };
+
         drop(probe);
         if theirs.is_none() && self.compaction().0 {
             Box::pin(self.check_earlier_batch(feed, next, reader.start())).await?;
@@ -256,6 +272,7 @@ impl Follower {
                     Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
                 }
             };
+
             start = start.max(delivery.answer.start);
             if let Some((theirs, last)) = delivery.answer.last_below(next.from) {
                 let own = self.batch_at(last).await?.filter(|own| !own.is_control());
@@ -277,6 +294,7 @@ impl Follower {
         if !self.compaction().0 || epoch >= next.last_epoch || epoch_end < next.from {
             return Ok(false);
         }
+
         let (_, mut from) = self.local()?.0.epoch_end(LeaderEpoch(epoch));
         loop {
             let probe = feed.subscribe(Wanted { from, last_epoch: -1, is_probe: true, ..next.clone() });
@@ -309,6 +327,7 @@ impl Follower {
         if offset < reader.start() {
             return Ok(None);
         }
+
         let read = self.mirrors().effects().blocking(async move { reader.read(offset, 1) }).await;
         let first = read.map_err(Fault::not_stored)?.map_err(Fault::not_stored)?.batches.into_iter().next();
         let Some(bytes) = first else { return Ok(None) };
@@ -335,11 +354,13 @@ impl Follower {
         times: [Option<TimestampMs>; 3],
         answer: &Answer,
     ) -> Result<Option<Fetched>, Fault> {
-        let (handle, (reader, _)) = (&self.mirrors().handle, self.local()?);
+        let handle = &self.mirrors().handle;
+        let (reader, _) = self.local()?;
         let (found, chain) = reader.end_and_chain();
         if found != end {
             return Err(Fault::not_stored("an earlier entry has moved the log end"));
         }
+
         let open =
             reader.transactions(|known| known.open().iter().map(|(id, open)| (*id, open.first)).collect());
         let copy = Position {
@@ -349,10 +370,12 @@ impl Follower {
             open,
             is_late: true,
         };
+
         // Most answers lack no record, so the deadline does not matter.
         if let Ok(entry @ (None | Some(Fetched { is_unproven: false, .. }))) = answer.entry(&copy) {
             return Ok(entry);
         }
+
         // A time far in the future is from a wrong clock, and proves nothing either.
         let now = handle.append_time();
         let age = times.into_iter().flatten().map(|time| now.get().abs_diff(time.get())).min();
@@ -365,7 +388,8 @@ impl Follower {
     /// The deadline of compaction counts from the first `entry` that keeps no earlier record. If its answer was asked for long
     /// ago, an entry without batches takes its place. The next attempt then fetches only after that time.
     async fn check_first_answer(&self, entry: Fetched, asked_at: TimestampMs) -> Result<(), Fault> {
-        let (handle, Fetched { end, chain, start, .. }) = (&self.mirrors().handle, entry);
+        let handle = &self.mirrors().handle;
+        let Fetched { end, chain, start, .. } = entry;
         let age = handle.append_time().get().abs_diff(asked_at.get());
         if age <= self.compaction().1 / 4 || handle.log_start(self.log).max(Some(start)) < Some(end) {
             return Ok(());
@@ -383,31 +407,38 @@ impl Follower {
         let (_, marks) = self.local()?;
         let times = [self.tracker.note(end, *before), marks.complete_at, marks.began_at];
         self.tracker.note(end, Some(*seen));
+
         let Some(entry) = self.entry(end, times, answer).await? else {
             if marks.complete_at.is_none() {
                 self.upstream.request_notes();
             }
             return Ok(end);
         };
+
         if marks.began_at.is_none() && !answer.batches.is_empty() {
             Box::pin(self.check_first_answer(entry, seen.at)).await?;
         }
+
         let next = self.propose(Fetched { complete_at: Some(seen.at), ..entry }, answer).await?;
         if entry.start > end && (end > Offset::ZERO || marks.complete_at.is_some()) {
-            let (handle, name, start) = (&self.mirrors().handle, &self.upstream.shared.name, entry.start);
+            let handle = &self.mirrors().handle;
+            let name = &self.upstream.shared.name;
+            let start = entry.start;
             let log = handle.describe_log(self.log);
             let text = format!(
                 "the source deleted the offsets {end}..{start} of {log} before mirror `{name}` had copied them"
             );
             handle.note_event(EventKind::Trim, None, text);
         }
+
         self.tracker.note(next, Some(*seen));
         Ok(next)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other outcome belongs to the command")]
     async fn propose(&self, entry: Fetched, answer: &Answer) -> Result<Offset, Fault> {
-        let (records, name) = (self.mirrors().broker.records(), &self.upstream.shared.name);
+        let records = self.mirrors().broker.records();
+        let name = &self.upstream.shared.name;
         let outcome =
             records.copy_fetched(name, self.log, entry, answer.batches.clone(), answer.records).await;
         match outcome.map_err(Fault::not_stored)? {

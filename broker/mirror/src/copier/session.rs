@@ -62,7 +62,9 @@ impl Session {
             let served = changes.partition_point(|(ticket, ..)| *ticket <= self.served);
             changes.rotate_left(served);
         }
-        let (mut left, mut postponed) = (BTreeSet::new(), Vec::new());
+
+        let mut left = BTreeSet::new();
+        let mut postponed = Vec::new();
         for (ticket, target, wanted) in changes {
             let key = (Arc::clone(&target.topic), target.partition);
             let member = self.members.get(&key).copied();
@@ -77,7 +79,8 @@ impl Session {
                 None if member == Some(ticket) => {
                     self.members.remove(&key);
                     left.insert(key);
-                    let (topic, partitions) = (target.topic.to_string(), vec![target.partition]);
+                    let topic = target.topic.to_string();
+                    let partitions = vec![target.partition];
                     request.forgotten_topics_data.push(ForgottenTopic {
                         topic,
                         topic_id: target.id,
@@ -103,7 +106,8 @@ impl Session {
 
     /// Begins anew, after the source has refused a request of the session.
     pub(super) const fn reset(&mut self) {
-        (self.id, self.epoch) = (0, 0);
+        self.id = 0;
+        self.epoch = 0;
     }
 
     /// The answers of a response without an error, in its order. At most one for each subscription.
@@ -112,7 +116,9 @@ impl Session {
             ..=0 => self.reset(),
             id => (self.id, self.epoch) = (id, self.epoch.checked_add(1).unwrap_or(1)),
         }
-        let (mut answers, mut answered) = (Vec::new(), BTreeSet::new());
+
+        let mut answers = Vec::new();
+        let mut answered = BTreeSet::new();
         for topic in response.responses {
             let name = match topic.topic_id {
                 ChannelUuid(0) => Some(topic.topic.into()),
@@ -124,6 +130,7 @@ impl Session {
                 answers.extend(member.filter(|ticket| answered.insert(*ticket)).map(|ticket| (ticket, data)));
             }
         }
+
         // Only the first partition with records may exceed the limits, so each must become the first one.
         let first = answers.iter().find(|(_, data)| !data.records.0.is_empty());
         self.served = first.map_or(self.served, |(ticket, _)| *ticket);

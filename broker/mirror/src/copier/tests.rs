@@ -23,8 +23,8 @@ impl Fixture {
     async fn catches_up(&self) {
         for (name, topic) in self.source.with(|script| script.topics.clone()) {
             for (partition, source) in topic.logs.iter().enumerate() {
-                let (log, bounds) =
-                    (self.log(&name, partition), [source.start, source.end].map(i64::unsigned_abs));
+                let log = self.log(&name, partition);
+                let bounds = [source.start, source.end].map(i64::unsigned_abs);
                 self.until(&name, || self.bounds(log).is_some_and(|[start, _, end]| [start, end] == bounds))
                     .await;
                 self.until(&name, || self.marks(log).complete_at.is_some()).await;

@@ -114,9 +114,11 @@ impl Shared {
             *paid_at = earliest.max(*paid_at).saturating_add(cost);
             *paid_at
         });
+
         if !throttle.is_zero() {
             effects.sleep(throttle.min(THROTTLE_MAX)).await;
         }
+
         loop {
             // A new rate cancels the debt.
             let left = until.min(*locked(&self.paid_at)).saturating_sub(effects.now());
@@ -224,6 +226,7 @@ impl Upstream {
                 .timeout(LOOKUP_INTERVAL.1, self.shared.lookup_wanted.notified())
                 .await
                 .unwrap_or_default();
+
             let number = self.lookups_begun.fetch_add(1, Ordering::SeqCst) + 1;
             let found = Box::pin(self.ask_for_leaders(number)).await.map(Arc::new);
             let pause = match &found {
@@ -245,7 +248,8 @@ impl Upstream {
 
     /// Asks a broker of the last answer, or else a bootstrap server.
     async fn ask_for_leaders(&self, turn: u64) -> Result<Metadata, SourceError> {
-        let (client, duties) = (self.shared.client(), self.shared.duties());
+        let client = self.shared.client();
+        let duties = self.shared.duties();
         let last = self.lookup.borrow().1.clone().unwrap_or_default();
         if last.brokers.len() > 1 {
             let broker = last.brokers.values().nth(narrow(turn) % last.brokers.len());
@@ -275,10 +279,12 @@ impl Upstream {
 
     /// The feed of a broker. It connects anew if the last one has failed.
     pub(super) fn feed(&self, address: &str, has_ids: bool) -> Arc<Feed> {
-        let (mut feeds, key) = (locked(&self.feeds), (address.to_owned(), has_ids));
+        let mut feeds = locked(&self.feeds);
+        let key = (address.to_owned(), has_ids);
         if let Some((feed, _)) = feeds.get(&key).filter(|(feed, _)| !feed.is_closed()) {
             return Arc::clone(feed);
         }
+
         let feed = Arc::new(Feed::default());
         let run = Box::pin(Arc::clone(&feed).run(Arc::clone(&self.shared), address.to_owned(), has_ids));
         feeds.insert(key, (Arc::clone(&feed), self.shared.mirrors.effects().executor.start(run)));
@@ -288,13 +294,15 @@ impl Upstream {
     /// The current value for a topic, or `None` if the source tells no settings. After an outage, the records may
     /// arrive before the channel has this value.
     pub(super) async fn delete_retention_ms(&self, topic: &str) -> Result<Option<u64>, SourceError> {
-        let (mut known, now) = (self.retentions.lock().await, self.shared.mirrors.effects().now());
+        let mut known = self.retentions.lock().await;
+        let now = self.shared.mirrors.effects().now();
         if now >= known.valid_until {
             *known = Retentions { valid_until: now.saturating_add(SETTING_AGE_MAX), ..Retentions::default() };
         }
         if let Some(value) = known.by_topic.get(topic) {
             return Ok(*value);
         }
+
         let client = known.client.get_or_insert_with(|| self.shared.client());
         let settings = match client.settings(Client::TOPIC, &[topic.to_owned()]).await {
             Err(SourceError::Unsupported { .. }) => None,
@@ -314,7 +322,8 @@ impl Upstream {
         epoch: i32,
         base: i32,
     ) -> Result<(), Fault> {
-        let (_turn, Shared { mirrors, name, .. }) = (self.raising.lock().await, &*self.shared);
+        let _turn = self.raising.lock().await;
+        let Shared { mirrors, name, .. } = &*self.shared;
         let catalogue = mirrors.catalogue();
         let is_needed = catalogue.channel_of(generation).is_some_and(|channel| channel.epoch_base < epoch);
         let Some(mirror) = catalogue.mirror(name).filter(|_| is_needed) else { return Ok(()) };
@@ -339,7 +348,8 @@ impl Upstream {
 
     /// The entries for all logs whose stored progress is out of date.
     fn due_notes(&self) -> Vec<(GroupId, Vec<(LogId, CopyNote)>)> {
-        let (mirrors, duties) = (&self.shared.mirrors, self.shared.duties());
+        let mirrors = &self.shared.mirrors;
+        let duties = self.shared.duties();
         let mut entries: Vec<(GroupId, Vec<_>)> = Vec::new();
         for &(group, log) in &duties.logs {
             let stored = mirrors.handle.readers().mirror_marks(log).filter(|stored| stored.halt.is_none());
@@ -350,6 +360,7 @@ impl Upstream {
                 .get()
                 .saturating_sub(stored.complete_at.unwrap_or_default().get());
             let is_newer = Duration::from_millis(gain.max(0).unsigned_abs()) > duties.note_interval / 2;
+
             if is_newer || known.source_end > Some(stored.source_end) {
                 let notes = notes_of(log, &known);
                 match entries

@@ -104,6 +104,7 @@ impl JobError {
             | Self::Source(_)
             | Self::Local(_) => JobOutcome::Failed,
         };
+
         // The cause of the outcome comes first.
         messages.insert(if own > *outcome { 0 } else { messages.len() }, self.to_string());
         messages.truncate(MIRROR_PROBLEMS_MAX);

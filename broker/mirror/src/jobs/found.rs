@@ -20,6 +20,7 @@ impl Found {
         for problem in &self.problems {
             problem.add_to(&mut outcome, &mut messages);
         }
+
         let count = self.problems.len() + self.remarks.len();
         messages.extend(self.remarks.into_iter().take(MIRROR_PROBLEMS_MAX));
         if count > messages.len() {

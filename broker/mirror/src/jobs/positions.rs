@@ -21,7 +21,8 @@ pub(crate) async fn positions(
     group: &str,
     is_share: bool,
 ) -> Result<Vec<(TopicPartition, Position)>, SourceError> {
-    let (subject, mut all) = (format!("group `{group}`"), Vec::new());
+    let subject = format!("group `{group}`");
+    let mut all = Vec::new();
     if !is_share {
         for (key, commit) in client.committed(coordinator, group, false).await? {
             client.check(ApiKey::OffsetFetch, &subject, commit.error_code)?;
@@ -29,6 +30,7 @@ pub(crate) async fn positions(
         }
         return Ok(all);
     }
+
     let api = ApiKey::DescribeShareGroupOffsets;
     let groups = vec![ShareOffsetsGroup { group_id: group.to_owned(), topics: None }];
     let found = client.ask(Some(coordinator), DescribeShareGroupOffsetsRequest { groups }).await?.groups;
@@ -39,6 +41,7 @@ pub(crate) async fn positions(
     if found.error_code != ErrorCode::GROUP_ID_NOT_FOUND {
         client.check(api, &subject, found.error_code)?;
     }
+
     for topic in found.topics {
         for queue in topic.partitions {
             client.check(api, &subject, queue.error_code)?;
@@ -55,7 +58,8 @@ pub(crate) async fn positions(
 
 /// The names of this cluster's consumer groups.
 pub(crate) async fn own_consumer_groups(job: Job<'_>) -> Result<Vec<String>> {
-    let (raft_groups, mut names) = (Vec::from_iter(job.mirrors.catalogue().data_groups()), Vec::new());
+    let raft_groups = Vec::from_iter(job.mirrors.catalogue().data_groups());
+    let mut names = Vec::new();
     for stored_by in raft_groups {
         let listed = job.mirrors.broker.ask(typed::consumer_groups(stored_by)).await?;
         names.extend(listed.into_iter().map(|group| group.name));
@@ -75,12 +79,14 @@ pub(crate) async fn own_positions(
             .map(|(commit, is_copied)| (commit.log, ((commit.offset, commit.metadata), is_copied)))
             .collect());
     }
+
     let Some(info) = job.mirrors.broker.ask(typed::share_group(group)).await? else {
         return Ok(BTreeMap::new());
     };
     if !info.unknown.is_empty() {
         return Err(not_ready("a queue of a share group"));
     }
+
     Ok(info
         .queues
         .iter()

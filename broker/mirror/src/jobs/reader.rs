@@ -123,7 +123,8 @@ impl<'a> Reader<'a> {
 
     fn take(&mut self, Page { batches, mut aborted, start, next }: Page) -> Result<()> {
         aborted.sort_by_key(|transaction| transaction.first_offset);
-        let (mut later, mut aborting) = (aborted.iter().peekable(), BTreeSet::new());
+        let mut later = aborted.iter().peekable();
+        let mut aborting = BTreeSet::new();
         for mut bytes in batches {
             while !self.left.is_empty() {
                 let batch = match AnyBatch::take_first(&mut bytes, BatchLimits::CAP) {
@@ -135,15 +136,18 @@ impl<'a> Reader<'a> {
                     batch.base_offset().zip(batch.last_offset()).map(|(base, last)| (base.get(), last.get()));
                 let (base, last) = offsets
                     .ok_or_else(|| self.side.unreadable(self.left.start, &"a batch has a negative offset"))?;
+
                 while let Some(begun) = later.next_if(|one| one.first_offset <= last.cast_signed()) {
                     aborting.insert(begun.producer_id);
                 }
+
                 let producer = batch.header().producer_id;
                 let is_abort = transaction_end(&batch).map_err(|error| self.side.unreadable(base, &error))?
                     == Some(TransactionEnd::Aborted);
                 if is_abort {
                     aborting.remove(&producer);
                 }
+
                 let is_aborted = self.isolation == Isolation::Committed
                     && (is_abort || batch.is_transactional() && aborting.contains(&producer));
                 if last >= self.left.start && base < self.left.end {
@@ -152,6 +156,7 @@ impl<'a> Reader<'a> {
                 self.left.start = self.left.start.max(last.saturating_add(1));
             }
         }
+
         self.log_start = self.log_start.max(start);
         self.left.start = self.left.start.max(start).max(next);
         Ok(())

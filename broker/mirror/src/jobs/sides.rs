@@ -66,11 +66,11 @@ impl Remote {
     pub(crate) async fn pause_after(&self, error: &SourceError, since: &mut Option<Duration>) -> bool {
         self.remember(None);
         let now = self.effects.now();
-        let (kind, lasting) = (Some((error.code(), error.refusal())), || {
-            self.lasting.lock().unwrap_or_else(PoisonError::into_inner)
-        });
+        let kind = Some((error.code(), error.refusal()));
+        let lasting = || self.lasting.lock().unwrap_or_else(PoisonError::into_inner);
         let patience = if *lasting() == kind { PAUSE } else { PATIENCE };
         let is_hopeful = error.is_transient() && now.saturating_sub(*since.get_or_insert(now)) < patience;
+
         if is_hopeful {
             self.effects.sleep(PAUSE).await;
         } else if error.is_transient() {
@@ -91,6 +91,7 @@ impl Remote {
         if let Some(known) = known {
             return Ok(known);
         }
+
         let found = Arc::new(self.client.metadata(None).await?);
         self.remember(Some(Arc::clone(&found)));
         Ok(found)
@@ -150,8 +151,9 @@ impl RemotePartition<'_> {
     }
 
     async fn fetch(&self, offset: u64, isolation: Isolation) -> Result<Page, SourceError> {
-        let ((metadata, leader), (topic, partition), client) =
-            (self.leader().await?, self.key.clone(), &self.remote.client);
+        let (metadata, leader) = self.leader().await?;
+        let (topic, partition) = self.key.clone();
+        let client = &self.remote.client;
         let partitions = vec![FetchPartition {
             partition,
             current_leader_epoch: metadata.partition(&topic, partition).map_or(-1, |one| one.leader_epoch),
@@ -159,6 +161,7 @@ impl RemotePartition<'_> {
             partition_max_bytes: FETCH_BYTES.cast_signed(),
             ..Default::default()
         }];
+
         let request = kafka::FetchRequest {
             max_wait_ms: 500,
             min_bytes: 1,
@@ -167,9 +170,11 @@ impl RemotePartition<'_> {
             topics: vec![FetchTopic { topic, topic_id: self.id, partitions }],
             ..Default::default()
         };
+
         let response = client.ask(Some(&leader), request).await?;
         client.check(ApiKey::Fetch, &self.subject(), response.error_code)?;
         self.remote.throttle(response.throttle_time_ms).await;
+
         // A throttled fetch has no partitions.
         let found = response
             .responses
@@ -180,6 +185,7 @@ impl RemotePartition<'_> {
         if found.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
             return Ok(Page { start: self.bound(Bound::Start).await?, ..Page::default() });
         }
+
         client.check(ApiKey::Fetch, &self.subject(), found.error_code)?;
         Ok(Page {
             batches: vec![found.records.joined()],

@@ -135,6 +135,7 @@ impl Planner<'_> {
                 self.verdicts.user(name).note(PlanOutcome::Unknown, *code, "an ACL is not copied as it is");
             }
         }
+
         self.check_denials(&scope, &translated.rules, users);
         if self.spec.acls {
             self.check_copied_rules(&scope, acls, translated);
@@ -152,6 +153,7 @@ impl Planner<'_> {
             let found = scope.find_local_groups(self.mirrors, &mut LocalGroups::default()).await;
             self.problems.check(found);
         }
+
         // A local group that gets copied offsets is no longer local.
         for name in self.plan.groups.iter().chain(&self.plan.share_groups) {
             scope.local_groups.remove(name);
@@ -207,6 +209,7 @@ impl Planner<'_> {
                 self.verdicts.user(name).warn(outcome, "a denial of this cluster stops it", problem);
             }
         }
+
         let writing = Operations::from([Operation::Write]);
         for (denial, denied) in denials(wanted).filter(|_| self.spec.acls) {
             for name in stopped(denial, &(denied & &writing), wanted, users) {
@@ -228,9 +231,11 @@ impl Planner<'_> {
         if may_have(SUPER_USERS) {
             self.omit("super users", None, "name them in `access.admins`");
         }
+
         if !may_have(ALLOW_EVERYONE) {
             return;
         }
+
         for part in self.closed_here(acls).chunks(NAMES_PER_WARNING) {
             let text = |(subject, name): &(PlanSubject, String)| match subject {
                 PlanSubject::Topic => format!("topic {}", quoted(name)),
@@ -255,6 +260,7 @@ impl Planner<'_> {
             !has_acl(acls, kind, name)
                 && !allowances(self.catalogue.acls()).any(|(key, _)| key.resource.covers(kind, name))
         };
+
         all.filter(|(_, kind, name)| is_closed(*kind, name))
             .map(|(subject, _, name)| (subject, name.clone()))
             .collect()
@@ -305,6 +311,7 @@ fn stopped<'a>(
     });
     let names =
         overlapping.filter_map(|(key, _)| user_of(&key.principal)).flat_map(|rule| covered(users, rule));
+
     names
         .filter(|name| everywhere.holds_for(&Principal::User((*name).to_owned()), &Attributes::default()))
         .collect()

@@ -63,7 +63,8 @@ impl Planner<'_> {
     pub(super) async fn check_nodes(&mut self) -> bool {
         let request = typed::probe_source(self.name, &self.metadata.cluster_id);
         let answers = self.mirrors.broker.ask_all(request, PROBES_TIMEOUT).await;
-        let (mut free, mut reaches_all) = (Some(0_u64), false);
+        let mut free = Some(0_u64);
+        let mut reaches_all = false;
         for node in self.catalogue.nodes().map(|record| record.node) {
             let Some((_, (problems, free_bytes))) = answers.iter().find(|(from, _)| *from == node) else {
                 let cause =
@@ -72,6 +73,7 @@ impl Planner<'_> {
                 free = None;
                 continue;
             };
+
             reaches_all |= node == self.mirrors.broker.node() && problems.is_empty();
             // A node that has just started has not measured its disk yet.
             free = free.filter(|_| *free_bytes > 0).map(|sum| sum.saturating_add(*free_bytes));
@@ -80,6 +82,7 @@ impl Planner<'_> {
                 self.problems.fail(Problem::Node { node: node.get(), cause: problem.to_string() });
             }
         }
+
         self.plan.free_bytes = free;
         reaches_all
     }
@@ -96,12 +99,14 @@ impl Planner<'_> {
                 self.verdicts.topic(&topic.name).block("it has too many partitions", problem);
             }
         }
+
         self.check_limit(
             "channels",
             wide(new.len()),
             wide(self.catalogue.channels_of_clients().count()),
             CHANNELS_MAX.into(),
         );
+
         let used = self.catalogue.channels_of_clients().map(|channel| u64::from(channel.partitions())).sum();
         let needed = new.iter().map(|topic| u64::from(topic.partitions)).sum();
         self.check_limit("partitions", needed, used, PARTITIONS_MAX.into());
@@ -109,6 +114,7 @@ impl Planner<'_> {
         let replicas = u64::from(self.mirrors.broker.channels().copies(None));
         let bytes = new.iter().try_fold(0_u64, |sum, topic| Some(sum.saturating_add(topic.bytes?)));
         self.plan.needed_bytes = bytes.map(|bytes| bytes.saturating_mul(replicas));
+
         // A node has at most one replica of a partition, so a large disk does not make up for a small one.
         let usable = self.disks.iter().map(|free| bytes.unwrap_or(0).min(*free)).fold(0, u64::saturating_add);
         match (self.plan.needed_bytes, self.plan.free_bytes.map(|_| usable)) {

@@ -30,6 +30,7 @@ impl<'a> FirstCopy<'a> {
             .flat_map(|sizes| sizes.values().copied())
             .collect();
         all.sort_unstable();
+
         let mut sum = 0_u64;
         let with_sum = |bytes: u64| {
             let before = sum;
@@ -54,6 +55,7 @@ impl Planner<'_> {
         if !is_compacted || self.catalogue.channel(topic).is_some() {
             return;
         }
+
         let Some(bytes) = first_copy.bytes_until(topic) else {
             let problem = Problem::Unknown {
                 what: "the sizes of compacted topics",
@@ -61,6 +63,7 @@ impl Planner<'_> {
             };
             return self.verdicts.topic(topic).warn(PlanOutcome::Unknown, "its size is unknown", problem);
         };
+
         let rate = self.spec.rate.unwrap_or(u64::MAX).clamp(1, ASSUMED_RATE);
         let copy_ms = bytes.saturating_mul(1000) / rate;
         let deadline_ms = settings.number(Setting::DeleteRetentionMs).unsigned_abs() / 2;

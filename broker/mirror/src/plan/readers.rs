@@ -25,6 +25,7 @@ impl Planner<'_> {
             return;
         };
         let mut others = BTreeSet::new();
+
         for (group, offsets) in listing.offsets(&self.client, false).await {
             match offsets {
                 Ok(offsets) if offsets.iter().any(|((topic, _), _)| self.has_topic(topic)) => {
@@ -44,6 +45,7 @@ impl Planner<'_> {
                 }
             }
         }
+
         self.omit("groups without offsets in these topics", Some(others), "they begin anew here");
         self.plan.groups.sort_unstable();
         self.plan.share_groups.sort_unstable();
@@ -55,6 +57,7 @@ impl Planner<'_> {
         let coordinators = catalogue.data_groups().filter(|group| catalogue.may_coordinate(*group)).count();
         let max = (wide(coordinators) * u64::from(CONSUMER_GROUPS_MAX)).min(CLAIMS_MAX.into());
         self.check_limit("consumer groups", wide(new), wide(catalogue.claim_count()), max);
+
         let shared = catalogue.share_groups();
         let new = self.plan.share_groups.iter().filter(|name| shared.get(name).is_none()).count();
         self.check_limit("share groups", wide(new), wide(shared.iter().len()), wide(SHARE_GROUPS_MAX));
@@ -97,6 +100,7 @@ impl Planner<'_> {
             let problem = problem("a name has 1 to 255 bytes here; leave it out of `--groups`");
             verdict.block("no group can have its name here", problem);
         }
+
         if has_long_metadata {
             let problem =
                 problem("a commit has more than 4096 bytes of metadata; leave it out of `--groups`");
@@ -111,6 +115,7 @@ impl Planner<'_> {
             }
             return;
         }
+
         self.plan.share_groups.push(printable(name));
         self.problems.warn(problem(
             "only the first unfinished offset of each queue is copied, so later jobs may run again; retry or discard its dead \
@@ -129,6 +134,7 @@ impl Planner<'_> {
             self.plan.groups.iter().chain(&self.plan.share_groups).cloned().collect();
         let is_planned = |name: &str| planned.contains(name);
         let found = LocalGroups::default().find(self.mirrors, &is_planned, &others).await;
+
         for name in self.problems.check(found).unwrap_or_default() {
             let result = "a group of this cluster has its name and reads other channels, so the two would share their \
                           members and permissions; rename one, or change `--groups`";
@@ -144,6 +150,7 @@ impl Planner<'_> {
         if all.failures.is_empty() && all.warnings.is_empty() {
             return;
         }
+
         for name in &groups {
             let Problems { failures, warnings } = self.share_problems(slice::from_ref(name)).await;
             let mut verdict = self.verdicts.group(name);

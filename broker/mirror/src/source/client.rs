@@ -121,6 +121,7 @@ impl Client {
         if address.is_some() {
             return first.await;
         }
+
         let mut others = Box::pin(self.open_substitute());
         let opened = match self.effects.timeout(HEAD_START, &mut first).await {
             Ok(opened) => opened,
@@ -130,6 +131,7 @@ impl Client {
                 Either::Right((None, first)) => return first.await,
             },
         };
+
         match opened {
             Err(error) if error.is_transient() => others.await.ok_or(error),
             opened => opened,
@@ -139,12 +141,14 @@ impl Client {
     /// Their errors mean nothing, because the addresses may be out of date.
     async fn open_substitute(&self) -> Option<Connection> {
         let addresses = {
-            let (pinned, mut known) = (self.shared().cluster_id.clone()?, self.known.lock().ok()?);
+            let pinned = self.shared().cluster_id.clone()?;
+            let mut known = self.known.lock().ok()?;
             let (_, all) = known.get_mut(self.name()).filter(|(id, _)| *id == pinned)?;
             let count = all.len().min(SUBSTITUTES_MAX);
             all.rotate_left(count);
             all.get(..count).filter(|some| !some.is_empty())?.to_vec()
         };
+
         let mut attempts = Vec::new();
         for address in &addresses {
             attempts.push(Box::pin(self.open(Some(address))));
@@ -211,10 +215,12 @@ impl Client {
         if found.brokers.is_empty() {
             return Err(self.refused(ApiKey::Metadata, "the brokers", ErrorCode::BROKER_NOT_AVAILABLE));
         }
+
         let mut metadata = Metadata { cluster_id, controller: found.controller_id, ..Metadata::default() };
         for broker in found.brokers {
             metadata.brokers.insert(broker.node_id, address_of(&broker.host, broker.port));
         }
+
         let brokers = (metadata.cluster_id.clone(), metadata.brokers.values().cloned().collect());
         self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(self.name().to_owned(), brokers);
         for mut topic in found.topics {
@@ -265,6 +271,7 @@ impl Client {
                 ErrorCode::BROKER_NOT_AVAILABLE,
             ));
         }
+
         Err(SourceError::OtherCluster {
             name: self.name().to_owned(),
             address: address.to_owned(),
@@ -283,6 +290,7 @@ impl Client {
         if let Some(kept) = idle {
             return Ok(kept);
         }
+
         let connection = self.connect(address).await.inspect_err(|_| self.distrust(address))?;
         Ok(Kept { address: address.map(str::to_owned), opened: now, connection })
     }

@@ -87,7 +87,8 @@ impl fmt::Debug for Connection {
 
 impl Connection {
     pub(super) fn new(name: &str, link: Box<dyn Link>, executor: Arc<dyn Executor>) -> Self {
-        let (address, versions) = (link.address().to_owned(), link.versions().to_vec());
+        let address = link.address().to_owned();
+        let versions = link.versions().to_vec();
         Self { name: name.to_owned(), address, versions, link: Some(link), executor }
     }
 
@@ -137,11 +138,13 @@ impl Connection {
                 api,
             });
         };
+
         if let Request::Fetch(fetch) = &request
             && fetch.topics.iter().any(|topic| topic.topic_id.0 == 0)
         {
             version = version.min(12);
         }
+
         let limit =
             if matches!(api, ApiKey::Fetch | ApiKey::Produce) { RECORDS_TIMEOUT } else { RESPONSE_TIMEOUT };
         let Some(mut link) = self.link.take() else {
@@ -150,6 +153,7 @@ impl Connection {
         let Ok(mut response) = self.executor.timeout(limit, link.ask(version, request)).await else {
             return Err(self.unreachable(format!("{} took more than {} s", api.name(), limit.as_secs())));
         };
+
         // Before release 2.4, Kafka tells old epochs during a reassignment, and refuses each fetch with them (KAFKA-9212).
         if let Ok(Response::Metadata(found)) = &mut response
             && version < 9
@@ -160,6 +164,7 @@ impl Connection {
                 .flat_map(|topic| &mut topic.partitions)
                 .for_each(|one| one.leader_epoch = -1);
         }
+
         self.link = response.is_ok().then_some(link);
         response
     }

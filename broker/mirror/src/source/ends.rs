@@ -46,10 +46,12 @@ impl Client {
                 ..Default::default()
             });
         }
+
         let mut asked = Vec::new();
         for (leader, topics) in by_leader {
             asked.push(async move { (leader, self.peek_at(metadata, leader, topics, max_bytes).await) });
         }
+
         let mut answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
         let mut result = |key: &TopicPartition| {
             let leader = metadata
@@ -72,13 +74,16 @@ impl Client {
         topics: BTreeMap<&str, Vec<FetchPartition>>,
         max_bytes: i32,
     ) -> Result<BTreeMap<TopicPartition, PartitionData>, SourceError> {
-        let (mut request, mut names) = (FetchRequest { max_bytes, ..Default::default() }, BTreeMap::new());
+        let mut request = FetchRequest { max_bytes, ..Default::default() };
+        let mut names = BTreeMap::new();
         for (topic, partitions) in topics {
             let topic_id = metadata.topics.get(topic).map_or(ChannelUuid(0), |known| known.topic_id);
             names.insert(topic_id, topic);
             request.topics.push(FetchTopic { topic: topic.to_owned(), topic_id, partitions });
         }
-        let (response, mut found) = (self.ask(Some(leader), request).await?, BTreeMap::new());
+
+        let response = self.ask(Some(leader), request).await?;
+        let mut found = BTreeMap::new();
         self.check(ApiKey::Fetch, leader, response.error_code)?;
         for topic in response.responses {
             let name = names
@@ -100,7 +105,8 @@ impl Client {
         metadata: &Metadata,
         partitions: &[TopicPartition],
     ) -> BTreeMap<TopicPartition, bool> {
-        let (mut by_leader, mut found) = (ByLeader::new(), BTreeMap::new());
+        let mut by_leader = ByLeader::new();
+        let mut found = BTreeMap::new();
         for (topic, partition) in partitions {
             let Ok(leader) = metadata.leader(topic, *partition) else { continue };
             let current = metadata.partition(topic, *partition).map_or(0, |one| one.leader_epoch);
@@ -111,12 +117,15 @@ impl Client {
             };
             by_leader.entry(leader).or_default().entry(topic).or_default().push(asked);
         }
+
         for (leader, topics) in by_leader {
-            let (mut request, mut keys) = (OffsetForLeaderEpochRequest::default(), Vec::new());
+            let mut request = OffsetForLeaderEpochRequest::default();
+            let mut keys = Vec::new();
             for (topic, partitions) in topics {
                 keys.extend(partitions.iter().map(|one| ((topic.to_owned(), one.partition), false)));
                 request.topics.push(OffsetForLeaderTopic { topic: topic.to_owned(), partitions });
             }
+
             match self.ask(Some(leader), request).await {
                 Ok(response) => {
                     for topic in response.topics {

@@ -67,10 +67,12 @@ impl Client {
                 }
             }
         }
+
         let mut asked = Vec::new();
         for (leader, keys) in &by_leader {
             asked.push(self.ask(Some(leader), offsets_request(metadata, keys, bound)));
         }
+
         let responses = join_all(asked).await;
         for (keys, response) in by_leader.values().zip(responses) {
             let mut answers = BTreeMap::new();
@@ -168,6 +170,7 @@ impl Client {
         if code != ErrorCode::GROUP_ID_NOT_FOUND {
             self.check(ApiKey::OffsetFetch, &format!("group `{group}`"), code)?;
         }
+
         let mut commits = BTreeMap::new();
         for topic in topics {
             let known = topic
@@ -200,6 +203,7 @@ impl Client {
                 ..Default::default()
             };
             let mut results = self.ask(None, request).await?.results;
+
             for name in names {
                 let subject = format!("the settings of `{name}`");
                 let settings = match results
@@ -229,6 +233,7 @@ impl Client {
             permission_type: ANY,
             ..Default::default()
         };
+
         let found = self.ask(None, request).await?;
         if found.error_code == ErrorCode::SECURITY_DISABLED {
             return Ok(None);
@@ -254,6 +259,7 @@ fn offsets_request(metadata: &Metadata, partitions: &[&TopicPartition], bound: B
             timestamp,
         });
     }
+
     ListOffsetsRequest {
         replica_id: if bound == Bound::LogEnd { DEBUGGING_TOOL } else { CONSUMER },
         isolation_level: i8::from(bound == Bound::Stable),

@@ -74,7 +74,9 @@ impl Group {
         if !self.state.is_empty() {
             return Ok(is_active(&self.state));
         }
-        let (api, subject) = (ApiKey::DescribeGroups, self.subject());
+
+        let api = ApiKey::DescribeGroups;
+        let subject = self.subject();
         let request = DescribeGroupsRequest { groups: vec![self.name.clone()], ..Default::default() };
         let answer = match client.ask(Some(&self.address), request).await {
             Err(SourceError::Unsupported { .. }) => return Ok(false),
@@ -101,6 +103,7 @@ impl Group {
         let found = answer.groups.into_iter().find(|group| group.group_id == self.name);
         let found = found.ok_or_else(|| client.unanswered(api, &self.subject()))?;
         self.check(client, api, found.error_code)?;
+
         let mut offsets = Offsets::new();
         for topic in found.topics {
             for one in topic.partitions {
@@ -123,6 +126,7 @@ impl Listing {
         if spec.groups.is_empty() {
             return Ok(listing);
         }
+
         match client.groups(metadata).await {
             Ok(all) => {
                 for (name, (address, group)) in all.into_iter().filter(|(name, _)| spec.has_group(name)) {
@@ -140,6 +144,7 @@ impl Listing {
                         listing.groups.push(Group::unlisted(client, name).await?);
                     }
                 }
+
                 let topics = metadata.topics.iter().filter(|(name, _)| spec.has_topic(name));
                 let topics = topics.map(|(name, topic)| OffsetFetchRequestTopic {
                     name: name.clone(),
@@ -162,6 +167,7 @@ impl Listing {
         for group in &self.groups {
             by_broker.entry((&group.address, group.kind)).or_default().push(group);
         }
+
         let mut all = Vec::new();
         for ((address, kind), groups) in by_broker {
             let version = client.version(Some(address), ApiKey::OffsetFetch).await;
@@ -193,12 +199,15 @@ impl Listing {
         require_stable: bool,
     ) -> Result<Vec<Result<Offsets, SourceError>>, SourceError> {
         let (api, Some(first)) = (ApiKey::OffsetFetch, groups.first()) else { return Ok(Vec::new()) };
-        let (group_id, topics) = (first.name.clone(), self.partitions.clone());
+        let group_id = first.name.clone();
+        let topics = self.partitions.clone();
         let mut request = OffsetFetchRequest { group_id, topics, groups: Vec::new(), require_stable };
         for group in groups {
-            let (group_id, topics) = (group.name.clone(), self.partitions.clone());
+            let group_id = group.name.clone();
+            let topics = self.partitions.clone();
             request.groups.push(OffsetFetchRequestGroup { group_id, topics, ..Default::default() });
         }
+
         let answer = client.ask(Some(&first.address), request).await?;
         let of = |group: &&Group| {
             let (code, topics) = match answer.groups.iter().find(|one| one.group_id == group.name) {

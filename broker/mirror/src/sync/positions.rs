@@ -101,6 +101,7 @@ pub(super) async fn sync(
             }
         }
     }
+
     let snapshot = read(round, memory, problems).await;
     let snapshot = problems.check(snapshot)?;
     let mut stored = store(round, &snapshot, memory, problems).await;
@@ -108,6 +109,7 @@ pub(super) async fn sync(
         round.mirrors.effects().sleep(CATCH_UP).await;
         stored = store(round, &snapshot, memory, problems).await;
     }
+
     memory.waiting = stored.is_err().then_some(snapshot);
     stored.ok().flatten().or(read_at)
 }
@@ -130,11 +132,16 @@ async fn read(
     memory: &mut Memory,
     problems: &mut Problems,
 ) -> Result<Snapshot, SourceError> {
-    let (client, time, is_last) = (round.client, round.mirrors.broker.time(), round.promoted.is_some());
+    let client = round.client;
+    let time = round.mirrors.broker.time();
+    let is_last = round.promoted.is_some();
     let mut listing = Listing::read(client, &round.metadata, &round.mirror.spec).await?;
     add_unlisted(round, memory, &mut listing, problems).await;
-    let (catalogue, mut hash, mut changes, mut shared) =
-        (round.mirrors.catalogue(), 0_u64, Vec::new(), Vec::new());
+
+    let catalogue = round.mirrors.catalogue();
+    let mut hash = 0_u64;
+    let mut changes = Vec::new();
+    let mut shared = Vec::new();
     for (group, offsets) in listing.offsets(client, is_last).await {
         let Some(offsets) = problems.check(offsets) else { continue };
         let wanted = in_copies(round, &catalogue, group, offsets, problems);
@@ -144,6 +151,7 @@ async fn read(
                 problems.fail(Problem::Members { group: group.name.clone() });
             }
         }
+
         let key = (group.name.clone(), group.kind);
         let Some(stored) = problems.check(stored(round, memory, &key).await) else { continue };
         let mut new = Changes::new();
@@ -153,9 +161,11 @@ async fn read(
                 new.extend(stored.keys().filter(|log| !wanted.contains_key(*log)).map(|log| (*log, None)));
             }
         }
+
         new.extend(wanted.into_iter().filter(|(log, at)| at.is_some() && stored.get(log) != Some(at)));
         changes.extend((!new.is_empty()).then_some((key, new)));
     }
+
     Box::pin(queues::configure(round, &shared, problems)).await;
     let ends = if changes.is_empty() { BTreeMap::new() } else { ends(round).await? };
     let markers_due = TimestampMs(round.mirrors.broker.time().get().saturating_add(MARKERS_MS_MAX));
@@ -177,6 +187,7 @@ async fn add_unlisted(
     for group in &listing.groups {
         names.remove(&group.name);
     }
+
     for name in names {
         let key = (name, Kind::Consumer);
         if problems.check(stored(round, memory, &key).await).is_none_or(BTreeMap::is_empty) {
@@ -217,7 +228,8 @@ fn in_copies(
 }
 
 fn log_of(catalogue: &Catalogue, (topic, partition): &TopicPartition) -> Option<LogId> {
-    let (channel, partition) = (catalogue.channel(topic)?, Partition(u32::try_from(*partition).ok()?));
+    let channel = catalogue.channel(topic)?;
+    let partition = Partition(u32::try_from(*partition).ok()?);
     channel.group(partition).map(|_| LogId { generation: channel.generation, partition })
 }
 
@@ -234,7 +246,8 @@ async fn stored<'a>(
     memory: &'a mut Memory,
     key: &GroupKey,
 ) -> Result<&'a Stored, Problem> {
-    let (catalogue, (name, kind)) = (round.mirrors.catalogue(), key);
+    let catalogue = round.mirrors.catalogue();
+    let (name, kind) = key;
     if !memory.stored.contains_key(key) {
         let found = match kind {
             Kind::Consumer => committed(round.mirrors, name).await,
@@ -242,6 +255,7 @@ async fn stored<'a>(
         };
         memory.stored.insert(key.clone(), found.map_err(|error| not_stored(name, &error))?);
     }
+
     let stored = memory.stored.entry(key.clone()).or_default();
     stored.retain(|log, _| is_compared(round, &catalogue, *log));
     Ok(stored)
@@ -252,6 +266,7 @@ async fn committed(mirrors: &Mirrors, name: &str) -> Result<Stored, ErrorReply> 
     if catalogue.claim(name).is_none() || catalogue.share_groups().has_subscribed(name) {
         return Ok(Stored::new());
     }
+
     let Some(group) = mirrors.broker.ask(typed::consumer_group(name)).await? else {
         return Ok(Stored::new());
     };
@@ -263,7 +278,10 @@ async fn ends(
 ) -> Result<BTreeMap<LogId, (TopicPartition, Result<u64, String>)>, SourceError> {
     // Offsets are read by name. This shows that they are not those of a recreated topic.
     let metadata = round.client.metadata(None).await?;
-    let (catalogue, mut ends, mut asked) = (round.mirrors.catalogue(), BTreeMap::new(), Vec::new());
+    let catalogue = round.mirrors.catalogue();
+    let mut ends = BTreeMap::new();
+    let mut asked = Vec::new();
+
     for (channel, link) in
         catalogue.mirrored(round.name).filter(|(channel, _)| round.has_topic(&channel.name))
     {
@@ -275,6 +293,7 @@ async fn ends(
             }
         }
     }
+
     for (key, end) in round.client.offsets(&metadata, &asked, Bound::LogEnd).await {
         ends.extend(log_of(&catalogue, &key).map(|log| (log, (key, end.map_err(|error| error.to_string())))));
     }
@@ -287,7 +306,8 @@ fn limits(
     snapshot: &Snapshot,
     copies: &BTreeMap<LogId, CopyInfo>,
 ) -> Result<BTreeMap<LogId, u64>, Delay> {
-    let (catalogue, mut limits) = (round.mirrors.catalogue(), BTreeMap::new());
+    let catalogue = round.mirrors.catalogue();
+    let mut limits = BTreeMap::new();
     for (log, ((topic, partition), end)) in &snapshot.ends {
         let waiting = |cause: String| Problem::Waiting { topic: topic.clone(), partition: *partition, cause };
         let is_awaited = |copy: &CopyInfo| copy.complete_at.is_some() || round.promoted.is_some();
@@ -338,6 +358,7 @@ async fn store(
     if snapshot.changes.is_empty() {
         return Ok(snapshot.read_at);
     }
+
     // A deposed leader reports an end that is too low, and never one that is too high.
     let copies = Box::pin(copies::of_cluster(round.mirrors, Some(round.name), false)).await.logs;
     let limits = limits(round, snapshot, &copies)?;
@@ -352,12 +373,14 @@ async fn store(
             memory.stored.extend(stored.map(|stored| (key.clone(), stored)));
         }
     }
+
     let is_short = |log| match (copies.get(log), snapshot.ends.get(log)) {
         (Some(copy), Some((_, end))) if copy.state != CopyState::Halted => {
             !end.as_ref().is_ok_and(|end| limits.get(log) == Some(end))
         }
         _ => false,
     };
+
     Ok(snapshot
         .read_at
         .filter(|_| !snapshot.changes.iter().flat_map(|(_, changes)| changes).any(|(log, _)| is_short(log))))
@@ -387,13 +410,16 @@ async fn send(
     if *kind == Kind::Share {
         return queues::store(mirrors, name, &changes).await.map(|()| stored);
     }
-    let (mut commits, mut remove) = (Vec::new(), Vec::new());
+
+    let mut commits = Vec::new();
+    let mut remove = Vec::new();
     for (log, position) in changes {
         match position {
             Some(Position { offset, metadata }) => commits.push(Commit { log, offset, metadata }),
             None => remove.push(log),
         }
     }
+
     for logs in remove.chunks(OFFSETS_PER_REQUEST_MAX) {
         call(
             mirrors,
@@ -401,6 +427,7 @@ async fn send(
         )
         .await?;
     }
+
     for commits in Commit::portions(&commits) {
         call(mirrors, ConsumerRequest::CopyCommits { name: name.clone(), commits, remove: Vec::new() })
             .await?;
@@ -416,14 +443,15 @@ pub(crate) async fn yield_commits(
     spec: &MirrorSpec,
     topics: &BTreeSet<String>,
 ) -> Result<(), MirrorProblem> {
-    let (metadata, catalogue) =
-        (client.metadata(None).await.map_err(MirrorProblem::of)?, mirrors.catalogue());
+    let metadata = client.metadata(None).await.map_err(MirrorProblem::of)?;
+    let catalogue = mirrors.catalogue();
     let mut listing = Listing::read(client, &metadata, spec).await.map_err(MirrorProblem::of)?;
     for group in &listing.groups {
         if catalogue.share_groups().has_subscribed(&group.name) {
             queues::check_idle(mirrors, &group.name, topics).await?;
         }
     }
+
     listing.groups.retain(|group| group.kind == Kind::Consumer && catalogue.claim(&group.name).is_some());
     for (group, offsets) in listing.offsets(client, false).await {
         let mut offsets = offsets.map_err(MirrorProblem::of)?;

@@ -36,6 +36,7 @@ pub(super) async fn starts(mirrors: &Mirrors, group: &str) -> Result<Stored, Err
     if !mirrors.catalogue().share_groups().has_subscribed(group) {
         return Ok(Stored::new());
     }
+
     let Some(found) = mirrors.broker.ask(typed::share_group(group)).await? else { return Ok(Stored::new()) };
     let at =
         |start: Offset| Some(Position { offset: i64::try_from(start.get()).ok()?, metadata: String::new() });
@@ -83,6 +84,7 @@ pub(super) async fn store(mirrors: &Mirrors, group: &str, changes: &Changes) -> 
             .or_default()
             .push((*log, Offset(start)));
     }
+
     for (channel, by_group) in by_channel {
         let active = || {
             let found = *mirrors.catalogue().share_groups().get(group)?.channels.get(channel)?;
@@ -90,10 +92,12 @@ pub(super) async fn store(mirrors: &Mirrors, group: &str, changes: &Changes) -> 
         };
         if active().is_none() {
             let starts = by_group.values().flatten().copied().collect();
-            let (group, channel) = (group.to_owned(), channel.to_owned());
+            let group = group.to_owned();
+            let channel = channel.to_owned();
             call(mirrors, QueueRequest::Subscribe { group, channel, starts, tenant: None }).await?;
             mirrors.broker.catch_up_catalogue().await;
         }
+
         // A worker may have subscribed first, with other offsets.
         let queue = active()
             .ok_or_else(|| crate::refused(ErrorText::plain("its new subscription is not known yet")))?;
@@ -106,7 +110,8 @@ pub(super) async fn store(mirrors: &Mirrors, group: &str, changes: &Changes) -> 
 
 /// Copies the settings of these share groups. One that also works on other channels keeps its own.
 pub(super) async fn configure(round: &Round<'_>, groups: &[String], problems: &mut Problems) {
-    let (mirrors, catalogue) = (round.mirrors, round.mirrors.catalogue());
+    let mirrors = round.mirrors;
+    let catalogue = round.mirrors.catalogue();
     for (group, changes) in read(mirrors, round.client, &round.mirror.spec, groups, problems).await {
         let has_others = catalogue.share_groups().get(&group).is_some_and(|found| {
             let mut channels = found.channels.keys().filter_map(|name| catalogue.channel(name));
@@ -135,6 +140,7 @@ pub(crate) async fn read(
         found => problems.check(found).unwrap_or_default(),
     };
     let mut all = Vec::new();
+
     for (group, configs) in found {
         let Some(configs) = problems.check(configs) else { continue };
         let changes = differences(mirrors, spec, &group, configs, problems).await;
@@ -150,9 +156,11 @@ async fn differences(
     configs: Vec<DescribeConfigsResourceResult>,
     problems: &mut Problems,
 ) -> SettingChanges {
-    let (queues, mut changes) = (mirrors.broker.queues(), SettingChanges::new());
+    let queues = mirrors.broker.queues();
+    let mut changes = SettingChanges::new();
     let Some(own) = problems.check(queues.settings(group)) else { return changes };
     let value_of = |name: &str| configs.iter().find(|config| config.name == name)?.value.clone();
+
     // Otherwise a user of the source could have the nodes write to any channel of this cluster.
     let has_target =
         value_of(DEAD_LETTERS).is_some_and(|target| !target.is_empty() && spec.has_topic(&target));
@@ -164,12 +172,15 @@ async fn differences(
             None if config_source == BUILT_IN || !name.starts_with("share.") => continue,
             Some(_) | None => {}
         }
-        let (subject, setting) = (format!("group {}", quoted(group)), format!("{name}={value}"));
+
+        let subject = format!("group {}", quoted(group));
+        let setting = format!("{name}={value}");
         if name == DEAD_LETTERS && !value.is_empty() && !has_target {
             let result = "is left out, because the mirror does not copy that topic".to_owned();
             problems.warn(Problem::Setting { subject, setting, result });
             continue;
         }
+
         let change = SettingChanges::from([(name, Some(value))]);
         match queues.check_settings(group, &change).await {
             Ok(()) => changes.extend(change),
@@ -183,6 +194,7 @@ async fn differences(
             }
         }
     }
+
     // A change without it would name the nodes themselves.
     if principal.is_some() && !changes.is_empty() {
         changes.insert(PRINCIPAL.to_owned(), principal);

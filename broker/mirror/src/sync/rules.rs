@@ -81,7 +81,8 @@ pub(crate) struct Scope {
 impl Scope {
     pub(crate) fn of(catalogue: &Catalogue, name: &str, spec: &MirrorSpec, cluster_id: &str) -> Self {
         let copied = catalogue.mirror(name).map(|mirror| Acls::clone(&mirror.rules)).unwrap_or_default();
-        let (in_effect, is_tidelog) = (Arc::clone(catalogue.acls()), is_tidelog(cluster_id));
+        let in_effect = Arc::clone(catalogue.acls());
+        let is_tidelog = is_tidelog(cluster_id);
         let mut scope = Self { spec: spec.clone(), copied, in_effect, is_tidelog, ..Self::default() };
         for channel in catalogue.channels_of_clients().filter(|channel| channel.is_live()) {
             let names = match catalogue.link(channel.generation).filter(|link| link.mirror == name) {
@@ -91,6 +92,7 @@ impl Scope {
             };
             names.insert(channel.name.clone());
         }
+
         let shared = catalogue.share_groups().iter().map(|(name, _)| name);
         let claimed = catalogue.claimed_names().filter(|name| !is_coordinator_name(name));
         scope.groups.extend(claimed.chain(shared).map(str::to_owned));
@@ -116,7 +118,9 @@ impl Scope {
             ResourceKind::ConsumerGroup => (&self.spec.groups, &self.groups, &self.local_groups),
             ResourceKind::Transaction | ResourceKind::Cluster => return vec![resource],
         };
-        let (kind, mut names) = (resource.kind, BTreeSet::new());
+        let kind = resource.kind;
+        let mut names = BTreeSet::new();
+
         for pattern in patterns {
             let is_prefix = !pattern.strip_suffix('*').unwrap_or(pattern).contains('*');
             let both = match is_prefix {
@@ -147,7 +151,8 @@ impl Scope {
     fn of_promoted(&self) -> Acls {
         let mut rules = Acls::new();
         for (key, copied) in &self.copied {
-            let (kind, name) = (key.resource.kind, &key.resource.name);
+            let kind = key.resource.kind;
+            let name = &key.resource.name;
             if self.is_promoted(&key.resource) {
                 rules.entry(key.clone()).or_default().extend(copied);
             } else if kind == ResourceKind::Channel
@@ -176,10 +181,12 @@ impl Scope {
                 ResourceKind::ConsumerGroup => covered(&self.local_groups, &resource.name).collect(),
                 ResourceKind::Channel | ResourceKind::Transaction | ResourceKind::Cluster => Vec::new(),
             };
+
             if !local.is_empty() {
                 let groups = listed(local.into_iter().map(quoted));
                 all.note(acl, Problem::LocalGroups { acl: describe(acl), groups });
             }
+
             for resource in self.narrow(resource).into_iter().filter(|part| !self.is_promoted(part)) {
                 match self.allowance(acl, resource) {
                     Ok(rule) => self.add(&mut all.rules, rule),
@@ -190,12 +197,14 @@ impl Scope {
                 }
             }
         }
+
         let allowed = all
             .rules
             .keys()
             .filter(|key| key.effect == Effect::Allow)
             .map(|key| key.resource.clone())
             .collect();
+
         for acl in &denials {
             if let Err(reason) = self.deny(acl, &allowed, &mut all) {
                 all.note(acl, left_out(acl, reason));
@@ -207,13 +216,15 @@ impl Scope {
     /// Adds a rule. Its operations reach promoted channels only if the mirror has copied them before. What an operator
     /// has withdrawn counts only for the very same rule, which the mirror does not grant again.
     fn add(&self, rules: &mut Acls, rule: Acl) {
-        let (key, Acl { resource, mut operations, .. }) = (rule.key(), rule);
+        let key = rule.key();
+        let Acl { resource, mut operations, .. } = rule;
         let mut insert = |name: &str, operations: Operations| {
             if !operations.is_empty() {
                 let resource = Resource { kind: resource.kind, name: name.to_owned() };
                 rules.entry(RuleKey { resource, ..key.clone() }).or_default().extend(operations);
             }
         };
+
         if resource.kind == ResourceKind::Channel && covered(&self.promoted, &resource.name).next().is_some()
         {
             let earlier = self.copied.iter().filter(|(old, _)| {
@@ -255,15 +266,18 @@ impl Scope {
                 parts.insert(part);
             }
         }
+
         if parts.is_empty() || self.is_promoted(&whole) {
             return Ok(());
         }
+
         let exact = self.principal(&acl.principal);
         let principal = exact.clone().or_else(|reason| widened_principal(&acl.principal).ok_or(reason))?;
         let denial = rule(acl, Effect::Deny, principal, whole)?;
         if exact.is_err() || bindings::resource(acl).is_err() {
             all.note(acl, Problem::Widened { acl: describe(acl), rule: quoted(&denial.to_string()) });
         }
+
         parts.into_iter().for_each(|resource| self.add(&mut all.rules, Acl { resource, ..denial.clone() }));
         Ok(())
     }
@@ -300,6 +314,7 @@ fn rule(
     if resource.kind == ResourceKind::Cluster {
         return Err("it is about the cluster");
     }
+
     let operations = bindings::operations(acl.operation).ok_or("tidelog has no such operation")?;
     Ok(Acl { principal, resource, operations, effect, from: bindings::range(&acl.host)? })
 }
@@ -453,6 +468,7 @@ pub(super) async fn sync(round: &Round<'_>, local_groups: &mut LocalGroups, prob
     if !round.mirror.spec.acls {
         return;
     }
+
     let acls = match round.client.acls().await {
         Ok(Some(acls)) => acls,
         Ok(None) | Err(SourceError::Unsupported { .. }) => return,
@@ -464,8 +480,10 @@ pub(super) async fn sync(round: &Round<'_>, local_groups: &mut LocalGroups, prob
         || problems.check(scope.find_local_groups(round.mirrors, local_groups).await).is_some();
     let Translated { rules, inexact, .. } = scope.translate(&acls);
     let mut steps = catalogue.rules_to_copy(round.name, &rules);
+
     steps.retain(|rule| knows_groups || rule.resource.kind != ResourceKind::ConsumerGroup);
-    let (handle, broker) = (&round.mirrors.handle, &round.mirrors.broker);
+    let handle = &round.mirrors.handle;
+    let broker = &round.mirrors.broker;
     for rule in steps {
         let what = format!("the rule {}", quoted(&rule.to_string()));
         let change = AccessChange::Copy { mirror: round.name.to_owned(), rule };
@@ -477,6 +495,7 @@ pub(super) async fn sync(round: &Round<'_>, local_groups: &mut LocalGroups, prob
             Err(error) => return problems.fail(Problem::not_stored(what, error)),
         }
     }
+
     fences_of(&round.mirrors.catalogue(), round.name)
         .into_iter()
         .chain(inexact)

@@ -32,7 +32,8 @@ fn configs(resource_type: i8, name: &str, values: &[(&str, &str)]) -> kafka::Des
         value: Some((*value).to_owned()),
         ..Default::default()
     };
-    let (resource_name, configs) = (name.to_owned(), values.iter().map(config).collect());
+    let resource_name = name.to_owned();
+    let configs = values.iter().map(config).collect();
     kafka::DescribeConfigsResult { resource_type, resource_name, configs, ..Default::default() }
 }
 
@@ -45,7 +46,8 @@ impl Fixture {
     }
 
     async fn specify(&self, topics: &str) {
-        let (spec, cluster_id) = (Box::new(spec(topics)), "first".to_owned());
+        let spec = Box::new(spec(topics));
+        let cluster_id = "first".to_owned();
         self.change(MirrorChange::Create { spec, cluster_id, paused: false, adopted: Vec::new() }).await;
     }
 
@@ -61,15 +63,16 @@ impl Fixture {
     }
 
     async fn round(&self) -> Problems {
-        let (comparison, mut problems) = (comparison(&self.mirrors, NAME).unwrap(), Problems::default());
+        let comparison = comparison(&self.mirrors, NAME).unwrap();
+        let mut problems = Problems::default();
         Box::pin(compare(&self.mirrors, NAME, &comparison, &mut problems)).await.unwrap();
         problems
     }
 
     /// Waits until each copy has been complete, and ends where its source does.
     async fn caught_up(&self) {
-        let (topics, catalogue) =
-            (self.source.with(|script| script.topics.clone()), self.mirrors.catalogue());
+        let topics = self.source.with(|script| script.topics.clone());
+        let catalogue = self.mirrors.catalogue();
         for (channel, _) in catalogue.mirrored(NAME) {
             for ((log, _), source) in channel.logs().zip(&topics[&channel.name].logs) {
                 let is_done = || {
@@ -114,6 +117,7 @@ async fn channels_follow_their_topics_and_outlast_them() {
     for topic in ["m-open", "m-plain", "__consumer_offsets"] {
         fixture.source.with(|script| script.log(topic, 0).append(&["a"]));
     }
+
     fixture.always(recorded("describe-configs"));
     assert_eq!(codes(&fixture.planned().await.blockers), ["E2540"]);
     assert_eq!(codes(&fixture.round().await.failures), ["E2540"]);
@@ -134,6 +138,7 @@ async fn channels_follow_their_topics_and_outlast_them() {
         [("retention.ms", "5"), ("read.only", "true"), ("min.insync.replicas", "2"), ("vendor.check", "on")];
     fixture.describe(vec![configs(2, "m-plain", &values)]);
     assert_eq!(codes(&fixture.round().await.warnings), ["E2543", "E2544"]);
+
     let found = ["retention.ms", "min.insync.replicas"].map(|name| fixture.setting("m-plain", name));
     assert_eq!(found, ["5", "1"]);
     assert!(!fixture.mirrors.catalogue().channel("m-plain").unwrap().settings.is_read_only());
@@ -166,9 +171,11 @@ async fn a_user_with_a_limited_view_can_neither_plan_nor_promote() {
     for name in ["limited-describe-acls", "limited-describe-configs", "limited-list-groups", "offset-fetch"] {
         fixture.always(recorded(name));
     }
+
     let plan = fixture.planned().await;
     assert!(plan.topics.len() == 9 && plan.topics.iter().all(|topic| topic.name != "m-open"), "{plan:?}");
     assert_eq!(plan.groups, ["m-at-end"]);
+
     let promotion = Box::pin(finish(&fixture.mirrors, NAME, &["m-plain".to_owned()].into())).await;
     for problems in [plan.blockers, fixture.round().await.failures, promotion.unwrap_err()] {
         let text = format!("{problems:?}");
@@ -185,6 +192,7 @@ async fn a_plan_lists_what_would_go_wrong_and_changes_nothing() {
         script.log("m-open", 0);
         script.topics.get_mut("m-open").unwrap().error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
     });
+
     let sized = |name: &str| kafka::DescribeLogDirsTopic {
         name: name.to_owned(),
         partitions: vec![kafka::DescribeLogDirsPartition { partition_size: 1 << 60, ..Default::default() }],
@@ -196,6 +204,7 @@ async fn a_plan_lists_what_would_go_wrong_and_changes_nothing() {
     for name in ["describe-acls", "describe-configs", "list-groups", "offset-fetch"] {
         fixture.always(recorded(name));
     }
+
     fixture.until("the free space", || fixture.mirrors.broker.metrics().free_bytes.get() > 0).await;
     let plan = fixture.planned().await;
     assert_eq!(
@@ -207,6 +216,7 @@ async fn a_plan_lists_what_would_go_wrong_and_changes_nothing() {
         (plan.blockers.len(), plan.needed_bytes, plan.groups.len(), plan.rules.len()),
         (2, Some(1 << 60), 5, 9)
     );
+
     let catalogue = fixture.mirrors.catalogue();
     assert_eq!((catalogue.channels().count(), catalogue.acls().len(), catalogue.claim_count()), (0, 0, 0));
     assert_eq!(codes(&fixture.round().await.failures), ["E2541"]);

@@ -51,7 +51,9 @@ pub(super) fn source_of<'a>(
 }
 
 pub(super) async fn sync(round: &Round<'_>, memory: &mut Memory, problems: &mut Problems) {
-    let (catalogue, mut same, mut grown) = (round.mirrors.catalogue(), Vec::new(), Vec::new());
+    let catalogue = round.mirrors.catalogue();
+    let mut same = Vec::new();
+    let mut grown = Vec::new();
     for (channel, link) in
         catalogue.mirrored(round.name).filter(|(channel, _)| round.has_topic(&channel.name))
     {
@@ -67,9 +69,11 @@ pub(super) async fn sync(round: &Round<'_>, memory: &mut Memory, problems: &mut 
             Err(gone) => problems.warn(gone),
         }
     }
+
     for names in new_topics(round, problems).chunks(TOPICS_AT_ONCE) {
         create(round, names, problems).await;
     }
+
     for (channel, count) in grown {
         problems.check(change(round, channel, ChannelChange::Partitions { count }).await);
         if round.promoted.is_some() {
@@ -77,6 +81,7 @@ pub(super) async fn sync(round: &Round<'_>, memory: &mut Memory, problems: &mut 
             problems.fail(Problem::not_stored(what, "repeat the command once they are copied"));
         }
     }
+
     let parts = same.len().div_ceil(TOPICS_AT_ONCE);
     let turn = if memory.next < parts { memory.next } else { 0 };
     for (part, channels) in same.chunks(TOPICS_AT_ONCE).enumerate() {
@@ -84,6 +89,7 @@ pub(super) async fn sync(round: &Round<'_>, memory: &mut Memory, problems: &mut 
             memory.problems.insert(part, configure(round, channels).await);
         }
     }
+
     memory.next = turn + 1;
     memory.problems.retain(|part, _| *part < parts);
     memory.problems.values().for_each(|found| problems.include(found));
@@ -91,7 +97,8 @@ pub(super) async fn sync(round: &Round<'_>, memory: &mut Memory, problems: &mut 
 
 /// The matching topics whose names are free.
 fn new_topics(round: &Round<'_>, problems: &mut Problems) -> Vec<String> {
-    let (catalogue, mut new) = (round.mirrors.catalogue(), Vec::new());
+    let catalogue = round.mirrors.catalogue();
+    let mut new = Vec::new();
     for (name, topic) in &round.metadata.topics {
         if topic.is_internal || !round.has_topic(name) || !round.mirror.follows(name) {
             continue;
@@ -110,7 +117,8 @@ fn new_topics(round: &Round<'_>, problems: &mut Problems) -> Vec<String> {
 
 async fn create(round: &Round<'_>, names: &[String], problems: &mut Problems) {
     let failed = |name: &str, cause: String| Problem::not_stored(format!("channel {}", quoted(name)), cause);
-    let (broker, mut channels) = (&round.mirrors.broker, Vec::new());
+    let broker = &round.mirrors.broker;
+    let mut channels = Vec::new();
     for (name, wanted) in problems.check(settings::read(round.client, names).await).unwrap_or_default() {
         let (Some(topic), Some(wanted)) = (round.metadata.topics.get(&name), problems.check(wanted)) else {
             continue;
@@ -121,15 +129,18 @@ async fn create(round: &Round<'_>, names: &[String], problems: &mut Problems) {
             replicas: None,
             segment_bytes: None,
         };
+
         let settings = wanted.missing_in(&Settings::new());
         match broker.channels().new_channel(new) {
             Ok(new) => channels.push(MirroredChannel { new, topic: topic.topic_id, settings }),
             Err(error) => problems.fail(failed(&name, error.to_string())),
         }
     }
+
     if channels.is_empty() {
         return;
     }
+
     let names: Vec<String> = channels.iter().map(|channel| channel.new.name.clone()).collect();
     let add = MirrorChange::AddChannels { channels, epoch_base: epoch_base_at(broker.time()) };
     match round.mirrors.change(round.name, round.mirror, add).await {
@@ -158,9 +169,11 @@ async fn configure(round: &Round<'_>, channels: &[&Channel]) -> Problems {
         set.change(Settings::new(), &[Setting::DeliveryDelay]);
         changes.extend((!set.is_empty()).then_some((*channel, set)));
     }
+
     if changes.is_empty() {
         return problems;
     }
+
     // Settings are read by name. Those of a recreated topic must not compact the copy of the old one.
     let Some(after) = problems.check(round.client.metadata(None).await) else { return problems };
     let catalogue = round.mirrors.catalogue();

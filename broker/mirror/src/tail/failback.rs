@@ -47,6 +47,7 @@ pub(crate) async fn check(job: Job<'_>) -> Result<Vec<MirrorCheck>> {
         let problems = names.iter().map(|name| JobError::GroupActive { group: printable(name), what });
         groups.problems.extend(problems);
     }
+
     Ok(vec![
         channels(job, &catalogue)?.into_check("channels"),
         groups.into_check("groups"),
@@ -132,6 +133,7 @@ fn channels(job: Job<'_>, catalogue: &Catalogue) -> Result<Found> {
     if staying.len() > NAMES_MAX {
         remarks.push(format!("so do {} more: see `tidelog channel list`", staying.len() - NAMES_MAX));
     }
+
     let deleted = released.iter().filter(|name| !catalogue.channel(name).is_some_and(Channel::is_live));
     remarks.extend(
         deleted.map(|name| format!("`{name}` was deleted here, and the source may still have its topic")),
@@ -153,6 +155,7 @@ async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<Stri
     if !mirror.spec.acls {
         return Ok(not_compared("the mirror has not copied ACLs"));
     }
+
     let source = &job.run.source;
     let acls = match retried!(source, source.client.acls()) {
         Ok(Some(acls)) => acls,
@@ -160,6 +163,7 @@ async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<Stri
         Err(SourceError::Unsupported { .. }) => return Ok(not_compared("the source does not tell its ACLs")),
         Err(error) => return Ok(Found { problems: vec![error.into()], ..Found::default() }),
     };
+
     let returning = catalogue.channels().filter(|channel| returns(job, catalogue, channel));
     let channels = returning.map(|channel| channel.name.clone()).collect();
     let copies = Copies { channels: &channels, groups };

@@ -48,10 +48,13 @@ pub(super) async fn translate(
              are not moved past them, and so read the tail again"
         ));
     }
+
     let commits = job.run.commits.get_or_try_init(|| all_commits(job)).await?;
     let tail =
         Tail { kind: super::Kind::Promoted, local: Side::Local(job.mirrors, writer.log), unless_in: None };
-    let (mut reader, mut read) = (tail.read(first..next).await?, 0);
+    let mut reader = tail.read(first..next).await?;
+    let mut read = 0;
+
     for commit in commits.get(&writer.log).map(Vec::as_slice).unwrap_or_default() {
         let mut offset = commit.offset;
         // A negative number is no position, and means the same everywhere.
@@ -61,6 +64,7 @@ pub(super) async fn translate(
             let in_tail = if has_other_records { own_from } else { first_there.saturating_add(read) };
             offset = before_tail.unwrap_or(in_tail).cast_signed();
         }
+
         let tail_there = if records > 0 { Some(first_there) } else { common_end };
         match retried!(writer.destination.remote, set(writer.destination, commit, offset, tail_there)) {
             Ok(()) => result.groups += 1,
@@ -88,7 +92,8 @@ pub(super) async fn are_beyond(job: Job<'_>, log: LogId, offset: u64) -> Result<
 }
 
 pub(super) async fn all_commits(job: Job<'_>) -> Result<Commits> {
-    let (catalogue, mut commits) = (job.mirrors.catalogue(), Commits::new());
+    let catalogue = job.mirrors.catalogue();
+    let mut commits = Commits::new();
     let mut groups = Vec::from_iter(catalogue.share_groups().iter().map(|(name, _)| (name.to_owned(), true)));
     groups.extend(own_consumer_groups(job).await?.into_iter().map(|name| (name, false)));
     for (group, is_share) in groups {
@@ -100,6 +105,7 @@ pub(super) async fn all_commits(job: Job<'_>) -> Result<Commits> {
             }
         }
     }
+
     commits.values_mut().for_each(|of_log| of_log.sort());
     Ok(commits)
 }
@@ -114,22 +120,27 @@ async fn set(
     offset: i64,
     tail_there: Option<u64>,
 ) -> Result<(), SourceError> {
-    let (client, key, group_id) = (&destination.remote.client, &destination.key, commit.group.clone());
-    let (coordinator, subject) = (client.coordinator(&group_id).await?, format!("group `{group_id}`"));
+    let client = &destination.remote.client;
+    let key = &destination.key;
+    let group_id = commit.group.clone();
+    let coordinator = client.coordinator(&group_id).await?;
+    let subject = format!("group `{group_id}`");
     let there = positions(client, &coordinator, &group_id, commit.is_share).await?;
     let there = there.into_iter().find(|(of, _)| of == key);
+
     if let Some((_, (at, _))) = there {
         let is_further = tail_there.is_none_or(|first| at > offset.max(first.cast_signed()));
         if at == offset || is_further && at <= destination.bound(Bound::End).await?.cast_signed() {
             return Ok(());
         }
     }
+
     let (api, code) = if commit.is_share {
         let partitions = vec![AlterShareOffsetsPartition { partition_index: key.1, start_offset: offset }];
         let topics = vec![AlterShareOffsetsTopic { topic_name: key.0.clone(), partitions }];
         let request = AlterShareGroupOffsetsRequest { group_id, topics };
-        let (api, response) =
-            (ApiKey::AlterShareGroupOffsets, client.ask(Some(&coordinator), request).await?);
+        let api = ApiKey::AlterShareGroupOffsets;
+        let response = client.ask(Some(&coordinator), request).await?;
         client.check(api, &subject, response.error_code)?;
         (api, response.responses.first().and_then(|topic| Some(topic.partitions.first()?.error_code)))
     } else {
@@ -139,6 +150,7 @@ async fn set(
             committed_leader_epoch: -1,
             committed_metadata: Some(commit.metadata.clone()),
         }];
+
         let topics = vec![OffsetCommitRequestTopic { name: key.0.clone(), partitions }];
         let request = OffsetCommitRequest { group_id, topics, ..Default::default() };
         let topics = client.ask(Some(&coordinator), request).await?.topics;

@@ -55,6 +55,7 @@ pub(crate) fn explained(mirrors: &Mirrors, tail: &TailInfo, channel: &Channel, s
     if Receipt::Returned.holds(tail, channel, &source.cluster_id) {
         return u64::MAX;
     }
+
     let point = super::beginning(mirrors, channel, tail.log).ok();
     let Some(((_, first), topic)) = point.zip(source.topics.get(&channel.name)) else { return 0 };
     let prefix = cursor_prefix(channel, first, &source.cluster_id, &channel.name, topic.topic_id);
@@ -93,6 +94,7 @@ fn of_log(mirrors: &Mirrors, log: LogId) -> Option<TailInfo> {
     let is_own =
         marks.mode != LogMode::Mirrored || marks.halt.is_some_and(|halt| OWN_RECORDS.contains(&halt.code));
     let has_own_records = is_own && end != Some(readers.log_start(log)?);
+
     // The names of receipts come last.
     let cursors =
         readers.cursors_as_set(log)?.into_iter().rev().filter(|(name, _)| name.starts_with("copy-tail."));

@@ -63,13 +63,15 @@ impl TailReader<'_> {
                 }
                 known = other.records(&theirs).await?;
             }
+
             let mut records = self.own.records(&read).await?;
             let range = self.range.start.max(self.own.log_start)..self.range.end;
             records.retain(|record| {
                 let same = known.get(known.partition_point(|one| one.offset < record.offset));
                 range.contains(&record.offset.get()) && same != Some(record)
             });
-            (self.records, self.codec) = (records.into(), read.batch.codec());
+            self.records = records.into();
+            self.codec = read.batch.codec();
         }
         Ok(self.records.front())
     }
@@ -90,12 +92,16 @@ impl TailReader<'_> {
         if self.peek().await?.is_none() {
             return Ok(None);
         }
+
         let limits = BuilderLimits {
             batch_bytes_max: bytes_max,
             lone_bytes_max: BATCH_BYTES_CAP,
             ..BuilderLimits::default()
         };
-        let (mut builder, mut end, local) = (BatchBuilder::new(self.codec, limits), 0, self.local);
+        let mut builder = BatchBuilder::new(self.codec, limits);
+        let mut end = 0;
+        let local = self.local;
+
         while let Some(record) = self.peek().await? {
             let headers =
                 Vec::from_iter(record.headers.iter().map(|header| (&*header.key, header.value.as_deref())));
@@ -107,6 +113,7 @@ impl TailReader<'_> {
             end = record.offset.get() + 1;
             self.records.pop_front();
         }
+
         let built = local
             .effects()
             .blocking(async move { builder.build(None) })

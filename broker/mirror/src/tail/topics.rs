@@ -15,16 +15,20 @@ const TIMEOUT_MS: i32 = 10_000;
 
 /// Returns the channels. It never changes the settings of an existing topic, but refuses one that removes more.
 pub(crate) async fn prepare(job: Job<'_>, prefix: &str) -> Result<Vec<Channel>> {
-    let (catalogue, name, destination) = (job.mirrors.catalogue(), &job.run.name, &job.run.destination);
+    let catalogue = job.mirrors.catalogue();
+    let name = &job.run.name;
+    let destination = &job.run.destination;
     let channels = Vec::from_iter(
         catalogue
             .channels_of_clients()
             .filter(|channel| super::kind(&catalogue, name, channel, prefix).is_some())
             .cloned(),
     );
+
     if channels.is_empty() && prefix.is_empty() {
         return Err(JobError::NoTail { name: name.clone() });
     }
+
     for channel in &channels {
         let topic = CreatableTopic {
             name: format!("{prefix}{}", channel.name),
@@ -35,6 +39,7 @@ pub(crate) async fn prepare(job: Job<'_>, prefix: &str) -> Result<Vec<Channel>> 
         };
         retried!(destination, provide(destination, &topic))?;
     }
+
     destination.all_topics().await?;
     if prefix.is_empty() {
         Box::pin(check_retention(job, &channels)).await?;
@@ -50,6 +55,7 @@ async fn check_retention(job: Job<'_>, channels: &[Channel]) -> Result<()> {
         Err(SourceError::Unsupported { .. }) => return Ok(()),
         topics => topics?,
     };
+
     for (name, settings) in topics {
         let settings = match settings {
             // It was just created, with the settings of its channel.
@@ -61,6 +67,7 @@ async fn check_retention(job: Job<'_>, channels: &[Channel]) -> Result<()> {
         let own = job.mirrors.broker.channels().settings(&name)?;
         let here =
             Retention::of(|setting| Some(own.iter().find(|one| one.setting == setting)?.value.clone()));
+
         if let Some(setting) = there.stricter_than(here) {
             let why = format!(
                 "its `{}` removes records that the channel keeps: give both the same value, and repeat the command",
@@ -116,6 +123,7 @@ fn settings(job: Job<'_>, channel: &Channel, prefix: &str) -> Result<Vec<Creatab
         (Setting::RetentionBytes, Some("-1")),
         (Setting::MaxMessageBytes, None),
     ];
+
     let own = job.mirrors.broker.channels().settings(&channel.name)?.into_iter();
     let configs = own.filter_map(|own| {
         let (_, fixed) = saving.iter().find(|(setting, _)| *setting == own.setting)?;
@@ -126,10 +134,12 @@ fn settings(job: Job<'_>, channel: &Channel, prefix: &str) -> Result<Vec<Creatab
 }
 
 async fn provide(destination: &Remote, topic: &CreatableTopic) -> Result<(), SourceError> {
-    let (metadata, client) = (destination.metadata().await?, &destination.client);
+    let metadata = destination.metadata().await?;
+    let client = &destination.client;
     if metadata.partition(&topic.name, topic.num_partitions - 1).is_some() {
         return Ok(());
     }
+
     let controller = metadata.brokers.get(&metadata.controller).map(String::as_str);
     // The last code says that an earlier attempt has done it. Each job checks that its partition exists.
     let (api, code, repeated) = if metadata.topics.contains_key(&topic.name) {
@@ -163,6 +173,7 @@ async fn provide(destination: &Remote, topic: &CreatableTopic) -> Result<(), Sou
             ErrorCode::TOPIC_ALREADY_EXISTS,
         )
     };
+
     let subject = format!("topic `{}`", topic.name);
     let code = code.ok_or_else(|| client.unanswered(api, &subject))?;
     if code == repeated { Ok(()) } else { client.check(api, &subject, code) }

@@ -104,7 +104,8 @@ impl Progress {
 
     /// The destination has the batch at `base`.
     const fn arrive(&mut self, base: u64, count: u64) {
-        (self.next, self.next_there) = (self.sent_to, base.saturating_add(count));
+        self.next = self.sent_to;
+        self.next_there = base.saturating_add(count);
         self.records = self.records.saturating_add(count);
         self.sequence = self.sequence.wrapping_add(count) % SEQUENCES;
     }
@@ -149,6 +150,7 @@ impl<'a> Writer<'a> {
                 writer.unfit("it is this channel itself: name another cluster, or use --prefix".to_owned())
             );
         }
+
         // This entry changes nothing. But it follows each one that a dropped job has proposed.
         job.mirrors.broker.channels().set_cursor(log, writer.prefix.clone(), None).await?;
         let stored = writer.stored().await?.into_iter().max();
@@ -159,12 +161,14 @@ impl<'a> Writer<'a> {
             next_there: end,
             ..Progress::default()
         });
+
         if end < writer.progress.next_there {
             let had = writer.progress.next_there;
             return Err(writer.unfit(format!(
                 "it ends at {end}, but had reached {had}: copy to a new topic with --prefix"
             )));
         }
+
         Box::pin(writer.check_last_batch()).await?;
         Ok(writer)
     }
@@ -175,6 +179,7 @@ impl<'a> Writer<'a> {
         if sequence == 0 {
             return Ok(());
         }
+
         let last = next_there.saturating_sub(1);
         let mut reader =
             Reader::new(Side::Remote(self.destination), Isolation::Uncommitted, last..next_there);
@@ -184,6 +189,7 @@ impl<'a> Writer<'a> {
         if (read.last, header.producer_id, next) == (last, producer.cast_signed(), sequence) {
             return Ok(());
         }
+
         Err(self.unfit(format!(
             "it has another record at offset {last} than it had got: copy to a new topic with --prefix"
         )))
@@ -195,6 +201,7 @@ impl<'a> Writer<'a> {
         if self.progress.serial > 0 || start >= self.progress.first_there {
             return Ok(());
         }
+
         let why = "it has the records of a channel that was deleted here: delete that topic too, and repeat the command";
         Err(self.unfit(why.to_owned()))
     }
@@ -205,6 +212,7 @@ impl<'a> Writer<'a> {
             Box::pin(self.settle(tail)).await?;
             self.store().await?;
         }
+
         let mut reader = tail.read(self.progress.next..end).await?;
         let Some(first) = reader.peek().await?.map(|record| record.offset.get()) else {
             return self.finish(tail, end).await;
@@ -212,10 +220,12 @@ impl<'a> Writer<'a> {
         if self.progress.serial == 0 && tail.kind == Kind::Promoted {
             Box::pin(self.check_lacks(tail, first)).await?;
         }
+
         let remote = self.destination.remote;
         // The destination may have forgotten the producer of an earlier run.
         let (producer, epoch) = retried!(remote, new_producer(&remote.client))?;
         self.progress = Progress { producer, epoch, sequence: 0, ..self.progress };
+
         let bytes_max = self.batch_bytes().await;
         while let Some((batch, sent_to)) = reader.batch(bytes_max).await? {
             self.note_removals(tail, sent_to).await?;
@@ -262,9 +272,11 @@ impl<'a> Writer<'a> {
         if self.has_arrived().await? {
             return Ok(());
         }
+
         let mut reader = tail.read(self.progress.next..self.progress.sent_to).await?;
         let batch = reader.batch(BATCH_BYTES_CAP).await?;
         self.note_removals(tail, self.progress.sent_to).await?;
+
         let Some((batch, end)) = batch else {
             self.progress.next = self.progress.sent_to;
             return Ok(());
@@ -274,6 +286,7 @@ impl<'a> Writer<'a> {
             self.progress.sent_to = end;
             self.store().await?;
         }
+
         let Err(error) = self.send(&batch).await else { return Ok(()) };
         // Then the first batch has arrived by now, or never will.
         let final_codes = [
@@ -285,6 +298,7 @@ impl<'a> Writer<'a> {
         {
             return Err(error);
         }
+
         if !self.has_arrived().await? {
             self.progress.sent_to = self.progress.next;
         }
@@ -292,12 +306,14 @@ impl<'a> Writer<'a> {
     }
 
     async fn has_arrived(&mut self) -> Result<bool> {
-        let (side, stamp) = (Side::Remote(self.destination), self.progress.stamp());
+        let side = Side::Remote(self.destination);
+        let stamp = self.progress.stamp();
         let mut reader = Reader::new(
             side,
             Isolation::Uncommitted,
             self.progress.next_there..side.bound(Bound::End).await?,
         );
+
         while let Some(read) = reader.next_batch().await? {
             let header = read.batch.header();
             if (header.producer_id, header.base_sequence) == (stamp.id.get(), stamp.first_sequence) {
@@ -309,7 +325,8 @@ impl<'a> Writer<'a> {
     }
 
     async fn send(&mut self, batch: &Batch) -> Result<()> {
-        let (batch, destination) = (batch.with_producer(self.progress.stamp()), self.destination);
+        let batch = batch.with_producer(self.progress.stamp());
+        let destination = self.destination;
         let sent = retried!(destination.remote, produce(destination, &batch));
         let next_step = match sent.as_ref().err().and_then(SourceError::refusal) {
             Some(ErrorCode::MESSAGE_TOO_LARGE) => {
@@ -323,6 +340,7 @@ impl<'a> Writer<'a> {
                 return Ok(());
             }
         };
+
         Err(self.unfit(format!(
             "it refuses the records from offset {}: {next_step}, and repeat the command",
             self.progress.next
@@ -330,7 +348,8 @@ impl<'a> Writer<'a> {
     }
 
     async fn batch_bytes(&self) -> usize {
-        let (remote, names) = (self.destination.remote, [self.destination.key.0.clone()]);
+        let remote = self.destination.remote;
+        let names = [self.destination.key.0.clone()];
         let found = retried!(remote, remote.client.settings(Client::TOPIC, &names)).unwrap_or_default();
         let limit = found.values().flatten().flatten().find(|one| one.name == "max.message.bytes");
         limit.and_then(|one| one.value.as_ref()?.parse().ok()).unwrap_or(BATCH_BYTES).min(BATCH_BYTES)
@@ -349,10 +368,12 @@ impl<'a> Writer<'a> {
 
     /// Adds the new cursor before it deletes the old one.
     async fn store(&mut self) -> Result<()> {
-        let (channels, earlier) = (self.job.mirrors.broker.channels(), self.stored().await?);
+        let channels = self.job.mirrors.broker.channels();
+        let earlier = self.stored().await?;
         if earlier.iter().any(|other| other.serial > self.progress.serial) {
             return Err(sides::not_ready("a tail that another leader has continued"));
         }
+
         self.progress.serial = self.progress.serial.saturating_add(1);
         channels
             .set_cursor(self.log, self.progress.name(&self.prefix), Some(Offset(self.progress.next)))
@@ -384,13 +405,15 @@ async fn new_producer(client: &Client) -> Result<(u64, u64), SourceError> {
 
 /// Returns the offset of the batch.
 async fn produce(destination: &RemotePartition<'_>, batch: &Batch) -> Result<i64, SourceError> {
-    let ((_, leader), (name, index), client) =
-        (destination.leader().await?, destination.key.clone(), &destination.remote.client);
+    let (_, leader) = destination.leader().await?;
+    let (name, index) = destination.key.clone();
+    let client = &destination.remote.client;
     let partition_data = vec![PartitionProduceData { index, records: Some(batch.bytes().clone()) }];
     let topic_data = vec![TopicProduceData { name, topic_id: destination.id, partition_data }];
     let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 30_000, topic_data };
     let response = client.ask(Some(&leader), request).await?;
     destination.remote.throttle(response.throttle_time_ms).await;
+
     let result =
         response.responses.iter().flat_map(|topic| &topic.partition_responses).find(|one| one.index == index);
     let result = result.ok_or_else(|| client.unanswered(ApiKey::Produce, &destination.subject()))?;

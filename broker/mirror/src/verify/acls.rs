@@ -194,9 +194,11 @@ impl Copies<'_> {
                         names.retain(|&text| !scope.names.covers(Names { text, is_prefix: false }));
                     }
                 }
+
                 let allowed = without_rule(rules, Scope { effect: Effect::Deny, ..own }, operation, names);
                 allowed.into_iter().find(|name| is_tidelog || has_acl(resources, kind, name))
             };
+
             let not_copied = copied.get(key).map_or_else(|| listed.clone(), |copied| listed - copied);
             let found: Vec<_> =
                 not_copied.into_iter().filter_map(|one| Some((one, only_here(one)?))).collect();
@@ -237,16 +239,19 @@ async fn local_groups(
 
 pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
     let resources = job.run.source.client.acls().await?.unwrap_or_default();
-    let (mirror, catalogue) = (job.mirror()?, job.mirrors.catalogue());
+    let mirror = job.mirror()?;
+    let catalogue = job.mirrors.catalogue();
     let is_tidelog = crate::sync::rules::is_tidelog(&mirror.cluster_id);
     let of_source = scopes_in(&resources, is_tidelog);
     let local = local_groups(job, &catalogue, &mirror, found).await?;
+
     // The operator may close promoted topics at the source.
     let is_promoted = |scope: Scope<'_>| {
         let covers = |name: &String| scope.kind == TOPIC && scope.names.covers(Names::of_rule(name));
         mirror.released.iter().any(covers)
             && !catalogue.mirrored(&job.run.name).any(|(channel, _)| covers(&channel.name))
     };
+
     for (key, operations) in mirror.rules.iter().filter(|(key, _)| !is_promoted(Scope::of_rule(key))) {
         let copied = Scope::of_rule(key);
         let explains = |scope: Scope<'_>| {
@@ -265,10 +270,12 @@ pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
             }
         }
     }
+
     for (scope, acl) in of_source {
         let mut names = names_in(&catalogue, &job.run.name, &mirror, scope);
         names.retain(|name| scope.kind != GROUP || !local.contains(*name));
         found.compared += u64::from(!names.is_empty());
+
         // The mirror still lists what an operator has withdrawn.
         let missing = Operation::ALL.into_iter().filter(|one| has(acl, *one)).filter_map(|one| {
             let missing = without_rule(catalogue.acls(), scope, one, names.clone());
@@ -276,6 +283,7 @@ pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
             let never_copied = without_rule(&mirror.rules, scope, one, missing).pop_first();
             Some((never_copied.is_none(), one, never_copied.unwrap_or(first)))
         });
+
         let Some((is_withdrawn, operation, name)) = missing.min() else { continue };
         let what = printable(&format!(
             "only the source {} {} to {} `{name}`",
@@ -283,6 +291,7 @@ pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
             acl.principal,
             operation.name()
         ));
+
         if is_withdrawn {
             found.remarks.push(format!("{what}: an operator has withdrawn that here"));
         } else if !is_tidelog && !scope.is_plain() {
@@ -327,6 +336,7 @@ fn without_rule<'a>(
         if names.is_empty() {
             break;
         }
+
         let rule = Scope::of_rule(key);
         if rule.covers_clients(scope) && key.effect.reaches(listed, operation) {
             if rule.names.is_prefix {

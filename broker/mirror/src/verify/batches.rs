@@ -116,6 +116,7 @@ impl Comparison<'_> {
             self.walk(&mut suspects, result).boxed().await?;
             next = suspects.judge(self, result.start.get()).boxed().await?;
         }
+
         if own.end > after.end {
             return differs(after.end, format!("the source ends there, and the copy at {}", own.end));
         }
@@ -128,7 +129,8 @@ impl Comparison<'_> {
     /// A copy takes its log start only from the source, but that of Kafka can fall again: after a crash, or at another
     /// replica. Without the id of the topic, a lower start may also be that of a topic that was created again.
     fn check_lower_start(&self, result: &mut LogResult) -> Result<()> {
-        let (theirs, own) = (self.after.start, self.own.start);
+        let theirs = self.after.start;
+        let own = self.own.start;
         if !self.has_topic_id {
             return differs(theirs, format!("the source starts there, and the copy at {own}"));
         }
@@ -141,14 +143,20 @@ impl Comparison<'_> {
     async fn walk(&self, suspects: &mut Suspects, result: &mut LogResult) -> Result<()> {
         let end = self.own.end.min(self.after.end);
         let start = self.own.start.max(self.after.start).min(end);
-        (result.start, result.end, result.records) = (Offset(start), Offset(start), 0);
+        result.start = Offset(start);
+        result.end = Offset(start);
+        result.records = 0;
+
         let mut source = Walk::new(self.source, start, self.after.stable, end);
         let mut copy = Walk::new(self.copy, start, self.own.stable, end);
-        let (mut theirs, mut ours) = (source.step().await?, copy.step().await?);
+        let mut theirs = source.step().await?;
+        let mut ours = copy.step().await?;
         while theirs.is_some() || ours.is_some() {
             let last_of = |step: &Option<Step>| step.as_ref().map_or(u64::MAX, |(read, _)| read.last);
-            let (order, last) = (last_of(&theirs).cmp(&last_of(&ours)), last_of(&theirs).min(last_of(&ours)));
+            let order = last_of(&theirs).cmp(&last_of(&ours));
+            let last = last_of(&theirs).min(last_of(&ours));
             let pair = (theirs.as_ref().filter(|_| order.is_le()), ours.as_ref().filter(|_| order.is_ge()));
+
             // Retention goes on meanwhile.
             let floor = start.max(source.log_start()).max(copy.log_start());
             if last >= floor {
@@ -169,6 +177,7 @@ impl Comparison<'_> {
                     }
                 };
             }
+
             result.end = Offset(last.saturating_add(1));
             if order.is_le() {
                 theirs = source.step().await?;
@@ -177,6 +186,7 @@ impl Comparison<'_> {
                 ours = copy.step().await?;
             }
         }
+
         result.end = Offset(end);
         Ok(())
     }
@@ -235,7 +245,9 @@ impl Comparison<'_> {
         let outcome = pair.0.or(pair.1).map(|(_, outcome)| *outcome);
         let [mut theirs, mut ours] =
             records.map(|all| all.into_iter().filter(move |record| record.offset.get() >= floor).peekable());
-        let (mut common, compacted_to) = (0, sides::compacted_to(self.job.mirrors, self.log));
+        let mut common = 0;
+        let compacted_to = sides::compacted_to(self.job.mirrors, self.log);
+
         while let Some(offset) =
             theirs.peek().into_iter().chain(ours.peek()).map(|record| record.offset).min()
         {

@@ -32,21 +32,26 @@ fn mirrored_logs(job: Job<'_>) -> BTreeMap<TopicPartition, LogId> {
 }
 
 pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) -> Result<()> {
-    let (client, spec) = (&job.run.source.client, job.mirror()?.spec);
+    let client = &job.run.source.client;
+    let spec = job.mirror()?.spec;
     let logs = mirrored_logs(job);
-    let (metadata, partitions) = (client.metadata(None).await?, Vec::from_iter(logs.keys().cloned()));
+    let metadata = client.metadata(None).await?;
+    let partitions = Vec::from_iter(logs.keys().cloned());
     let mut groups = client.groups(&metadata).await?;
     groups.retain(|group, _| spec.has_group(group));
+
     let mut groups = BTreeMap::from_iter(
         groups
             .into_iter()
             .map(|(group, (address, listed))| (group, (Some(address), listed.protocol_type == "share"))),
     );
+
     for group in own_consumer_groups(job).await? {
         if spec.has_group(&group) {
             groups.entry(group).or_default();
         }
     }
+
     let mut pairs = Vec::new();
     for (group, (coordinator, is_share)) in groups {
         let own = own_positions(job, &group, is_share).await?;
@@ -56,10 +61,12 @@ pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) ->
             None if copied(job, &own).is_empty() => continue,
             None => client.coordinator(&group).await?,
         };
+
         // One that also works on other channels keeps its settings.
         if is_share && !own.is_empty() && copied(job, &own).len() == own.len() {
             Box::pin(settings(job, &group, found)).await?;
         }
+
         match positions(client, &coordinator, &group, is_share).await {
             Err(error @ SourceError::Unsupported { .. }) => found
                 .remarks
@@ -67,6 +74,7 @@ pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) ->
             theirs => pairs.push((group, is_share, own, theirs?)),
         }
     }
+
     let starts = client.offsets(&metadata, &partitions, Bound::Start).await;
     let ends = client.offsets(&metadata, &partitions, Bound::End).await;
     for (group, is_share, own, theirs) in pairs {
@@ -77,6 +85,7 @@ pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) ->
             else {
                 continue;
             };
+
             // The copy of an offset is never beyond the log. A queue cannot be before it either.
             let lowest = if is_share { start.clone()?.cast_signed() } else { i64::MIN };
             let within = |at: i64, end: u64| at.max(lowest).min(end.cast_signed());
@@ -98,6 +107,7 @@ pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) ->
             }
         }
     }
+
     seen.is_complete = true;
     Ok(())
 }
@@ -112,7 +122,8 @@ fn copied(job: Job<'_>, own: &BTreeMap<LogId, (Position, bool)>) -> BTreeSet<Log
 /// The source has no position of the group in these `logs`. A share group has a queue for each partition here.
 fn only_here(job: Job<'_>, group: &str, is_share: bool, logs: &BTreeSet<LogId>, found: &mut Found) {
     for log in logs {
-        let (group, log) = (printable(group), job.mirrors.handle.describe_log(*log));
+        let group = printable(group);
+        let log = job.mirrors.handle.describe_log(*log);
         let what = format!("group `{group}` has an offset in {log}, and none at the source");
         if is_share {
             found.remarks.push(what);
@@ -128,9 +139,11 @@ async fn settings(job: Job<'_>, group: &str, found: &mut Found) -> Result<()> {
         all => all?.remove(group).transpose()?.unwrap_or_default(),
     };
     let value_of = |name: &str| theirs.iter().find(|one| one.name == name)?.value.clone();
-    let (queues, spec) = (job.mirrors.broker.queues(), job.mirror()?.spec);
+    let queues = job.mirrors.broker.queues();
+    let spec = job.mirror()?.spec;
     let has_target =
         value_of(DEAD_LETTERS).is_some_and(|target| !target.is_empty() && spec.has_topic(&target));
+
     for own in queues.settings(group)? {
         let Some(value) = value_of(&own.name).filter(|value| own.is_enforced && *value != own.value) else {
             continue;
@@ -140,6 +153,7 @@ async fn settings(job: Job<'_>, group: &str, found: &mut Found) -> Result<()> {
             own.name, own.value
         ));
         let is_wanted = has_target || !own.name.starts_with("errors.deadletterqueue.");
+
         match queues.check_settings(group, &[(own.name, Some(value))].into()).await.map_err(JobError::from) {
             Ok(()) if is_wanted => found.problems.push(JobError::OtherState { what }),
             Err(error) if error.needs_another_node() => return Err(error),
@@ -160,6 +174,7 @@ impl Seen {
         if !self.is_complete {
             self.first.entry(key.clone()).or_insert_with(|| now.clone());
         }
+
         let first = self.first.get(&key).filter(|_| !self.settled.contains(&key))?;
         let Some(own) = own else {
             return Some(JobError::Behind {
@@ -170,6 +185,7 @@ impl Seen {
             self.settled.insert(key);
             return None;
         }
+
         let metadata = if own.0 == now.0 { ", with other metadata" } else { "" };
         let what = format!("{place} is at {} at the source, and at {} here{metadata}", now.0, own.0);
         Some(if own.0 < now.0 { JobError::Behind { what } } else { JobError::OtherState { what } })

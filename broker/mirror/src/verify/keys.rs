@@ -92,6 +92,7 @@ impl Suspects {
             let next = self.covered.end().checked_add(1);
             return Ok(next.map(|next| Self { covered: next..=u128::MAX, by_hash: BTreeMap::new(), ..self }));
         };
+
         let offset = source.max(copy).unwrap_or(start);
         if comparison.is_promoted
             && copy.is_none()
@@ -101,6 +102,7 @@ impl Suspects {
                 .copy
                 .unreadable(offset, &"a client may have deleted this key after the promotion"));
         }
+
         let text = |value: Option<u64>| {
             value.map_or_else(|| "no value".to_owned(), |at| format!("its last value at {at}"))
         };
@@ -117,6 +119,7 @@ impl Suspects {
             if self.is_empty() {
                 break;
             }
+
             let stable = side.bound(Bound::Stable).await?;
             let mut reader = Reader::new(side, Isolation::Committed, from..stable);
             while let Some(read) = reader.next_data().await? {
@@ -133,7 +136,9 @@ impl Suspects {
                     }
                 }
             }
-            (from, floor) = (from.max(stable), floor.max(reader.log_start));
+
+            from = from.max(stable);
+            floor = floor.max(reader.log_start);
         }
         Ok(floor)
     }

@@ -36,15 +36,18 @@ async fn plain_copies(job: Job<'_>) -> Result<Vec<String>> {
     if catalogue.master_key().is_none() {
         return Ok(Vec::new());
     }
+
     let KeyProgress::Done(status) = job.mirrors.broker.ask(typed::key_status(false)).await? else {
         return Err(not_ready("the status of the keys"));
     };
     let copies = mirrored(&catalogue, &job.run.name);
     let mut plain = status.plain_channels;
+
     // A new log has no end of its plain records until it has reported.
     plain.retain(|channel| {
         copies.contains(&channel.name) && channel.partitions.iter().any(|one| one.end.is_some())
     });
+
     let remark = |name| {
         format!(
             "`{name}` has unencrypted copies from before `tidelog keys enable`: `tidelog mirror recopy --topics` replaces them"
@@ -83,6 +86,7 @@ async fn groups_of_source(job: Job<'_>) -> Result<BTreeSet<String>> {
     if spec.groups.is_empty() {
         return Ok(BTreeSet::new());
     }
+
     let client = &job.run.source.client;
     match client.groups(&client.metadata(Some(&[])).await?).await {
         Err(SourceError::Unsupported { .. }) => Ok(BTreeSet::new()),

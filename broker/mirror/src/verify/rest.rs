@@ -38,6 +38,7 @@ pub(crate) async fn rest(job: Job<'_>) -> Vec<MirrorCheck> {
     if spec.acls {
         checks.push(check(job, "acls", Subject::Acls));
     }
+
     // A Kafka tells nothing about its protection but its ACLs.
     if spec.acls || job.mirror().is_ok_and(|mirror| is_tidelog(&mirror.cluster_id)) {
         checks.push(check(job, "protection", Subject::Protection));
@@ -46,9 +47,11 @@ pub(crate) async fn rest(job: Job<'_>) -> Vec<MirrorCheck> {
 }
 
 async fn check(job: Job<'_>, name: &'static str, mut subject: Subject) -> MirrorCheck {
-    let (effects, mut deadline) = (job.mirrors.effects(), None);
+    let effects = job.mirrors.effects();
+    let mut deadline = None;
     loop {
-        let (mut found, began) = (Found::default(), effects.now());
+        let mut found = Found::default();
+        let began = effects.now();
         let mut may_pass = job.mirror().is_ok_and(|mirror| mirror.state == MirrorState::Following);
         match look(job, &mut subject, &mut found).boxed().await {
             Ok(()) => may_pass &= !matches!(subject, Subject::Protection),
@@ -63,6 +66,7 @@ async fn check(job: Job<'_>, name: &'static str, mut subject: Subject) -> Mirror
                 found.problems.push(error);
             }
         }
+
         if found.problems.is_empty()
             || !may_pass
             || began >= *deadline.get_or_insert(effects.now() + PATIENCE)
@@ -91,22 +95,25 @@ async fn look(job: Job<'_>, subject: &mut Subject, found: &mut Found) -> Result<
 /// The job of each log checks that the source still has its partition.
 async fn topics(job: Job<'_>, found: &mut Found) -> Result<()> {
     let metadata = job.run.source.client.metadata(None).await?;
-    let (mirror, catalogue) = (job.mirror()?, job.mirrors.catalogue());
+    let mirror = job.mirror()?;
+    let catalogue = job.mirrors.catalogue();
     for (name, topic) in
         metadata.topics.iter().filter(|(name, topic)| !topic.is_internal && mirror.follows(name))
     {
         let copy = catalogue
             .channel(name)
             .filter(|channel| catalogue.mirrored_by(channel.generation) == Some(&job.run.name));
-        let (there, here) =
-            (wide(topic.partitions.len()), copy.map_or(0, |channel| u64::from(channel.partitions())));
+        let there = wide(topic.partitions.len());
+        let here = copy.map_or(0, |channel| u64::from(channel.partitions()));
         found.compared += 1;
+
         if here < there.max(1) {
             let what =
                 format!("topic `{}` has {there} partitions, and the mirror copies {here}", printable(name));
             found.problems.push(JobError::Behind { what });
         }
     }
+
     if found.compared == 0 && catalogue.linked(&job.run.name).next().is_none() {
         found.problems.push(JobError::Behind {
             what: "the mirror's user sees no matching topic at the source".to_owned(),
@@ -122,7 +129,8 @@ async fn settings(job: Job<'_>, found: &mut Found) -> Result<()> {
     for (name, theirs) in job.run.source.client.settings(Client::TOPIC, &names).await? {
         let Ok(theirs) = theirs.map_err(|error| found.problems.push(error.into())) else { continue };
         for own in job.mirrors.broker.channels().settings(&name)? {
-            let (setting, key) = (own.setting, own.setting.name());
+            let setting = own.setting;
+            let key = own.setting.name();
             let text = theirs.iter().find(|one| one.name == key).and_then(|one| one.value.as_deref());
             let Some(text) =
                 text.filter(|_| setting.support() == Support::Honoured && !OWN_SETTINGS.contains(&setting))
@@ -132,6 +140,7 @@ async fn settings(job: Job<'_>, found: &mut Found) -> Result<()> {
             let what = || {
                 format!("`{key}` of `{name}` is {} at the source, and {} here", printable(text), own.value)
             };
+
             found.compared += 1;
             match setting.parse(text) {
                 None => found.remarks.push(format!("{}, because tidelog has no such value", what())),

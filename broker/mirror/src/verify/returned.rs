@@ -32,6 +32,7 @@ pub(super) async fn check(&Comparison { source, copy, before, own, .. }: &Compar
             }
         }
     }
+
     // Nobody knows what the source has deleted.
     if theirs.log_start > own.end { lacks(own.end) } else { Ok(()) }
 }

@@ -41,6 +41,7 @@ async fn after(fixture: &Fixture, topic: &str, change: impl FnOnce(&mut Log)) ->
         change(log);
         before
     });
+
     let LogResult { outcome, end, messages, .. } = verify(fixture, topic, 0).await;
     fixture.source.with(|script| *script.log(topic, 0) = before);
     format!("{outcome:?} at {end}: {}", messages.join("; "))
@@ -69,8 +70,9 @@ fn recordings(script: &mut Script) {
                 let header = BatchHeader::parse(log.batches.range(first_offset..).next().unwrap().1).unwrap();
                 AbortedTransaction { producer_id: header.producer_id, first_offset }
             });
-        let (aborted_transactions, records) =
-            (Some(aborted.collect()), Batches(log.batches.values().cloned().collect()));
+
+        let aborted_transactions = Some(aborted.collect());
+        let records = Batches(log.batches.values().cloned().collect());
         let data = PartitionData {
             last_stable_offset: stable.cast_signed(),
             aborted_transactions,
@@ -79,6 +81,7 @@ fn recordings(script: &mut Script) {
         };
         log.committed = Some(data).filter(|_| topic != "m-plain");
     }
+
     script.log("m-open", 0).committed = Some(recorded_fetch("fetch-committed-m-open-0-at-0"));
     script.log("m-transactions", 1).committed = Some(recorded_fetch("fetch-committed-m-transactions-1-at-0"));
     script.log("m-trimmed", 2).committed = Some(recorded_fetch("fetch-committed-m-trimmed-2-at-31"));
@@ -96,6 +99,7 @@ fn put(log: &mut Log, base: u64, records: &str) {
             record.split_once('=').map_or((record, None), |(key, value)| (key, Some(value.as_bytes())));
         assert_eq!(builder.push(TimestampMs(0), Some(key.as_bytes()), value, &[]), Ok(Pushed::Taken));
     }
+
     let end = base.cast_signed() + i64::from(builder.count());
     log.batches.insert(end - 1, builder.build(None).unwrap().stamped_bytes(Offset(base), LeaderEpoch(0)));
     log.end = log.end.max(end);
@@ -157,9 +161,11 @@ async fn the_copy_of_each_recorded_partition_is_equal_and_each_change_is_found()
             "E2573",
         ),
     ];
+
     for (topic, change, outcome, cause) in changes {
         assert_says(&after(&fixture, topic, change).await, outcome, cause);
     }
+
     let all_aborted = after(&fixture, "m-transactions", |log| {
         let headers = log.batches.values().map(|batch| BatchHeader::parse(batch).unwrap());
         let all = headers
@@ -170,6 +176,7 @@ async fn the_copy_of_each_recorded_partition_is_equal_and_each_change_is_found()
             .collect();
         *aborted(log) = all;
     });
+
     assert_says(&all_aborted.await, "Different", "aborted at the source, and committed here");
     fixture.source.with(|script| script.topics.get_mut("m-plain").unwrap().id.0 = 1);
     assert_says(&after(&fixture, "m-plain", |_| {}).await, "Different", "created its topic again");
@@ -186,6 +193,7 @@ async fn a_compacted_copy_is_proven_only_if_each_key_has_the_same_last_value() {
         }
     })
     .await;
+
     let log = fixture.log("keys", 0);
     let doubt = Command::Mirrors(LogsCommand::Note { notes: vec![(log, CopyNote::Unproven)] });
     fixture.mirrors.handle.submit(tidelog_broker::test_node::GROUP, doubt, CATCH_UP).await.unwrap();
@@ -195,6 +203,7 @@ async fn a_compacted_copy_is_proven_only_if_each_key_has_the_same_last_value() {
         let found = after(&fixture, "keys", |log| remove(log, &[0, 1, 2, 3, 4, deleted])).await;
         assert_says(&found, &format!("Different at {deleted}"), "no value at the source");
     }
+
     assert_says(
         &after(&fixture, "keys", |log| put(log, 12, "a")).await,
         "Different at 6",
@@ -206,6 +215,7 @@ async fn a_compacted_copy_is_proven_only_if_each_key_has_the_same_last_value() {
         "Different at 1",
         "another record",
     );
+
     // Regression: a difference left no trace, and the copy could be promoted.
     assert_eq!(fixture.marks(log).halt.unwrap().code, 2570);
     let replaced_later = after(&fixture, "keys", |log| {
@@ -233,12 +243,14 @@ async fn a_source_that_was_restored_and_then_compacted_halts_its_copy_without_a_
         }
     })
     .await;
+
     fixture.source.with(|script| {
         let log = script.log("keys", 0);
         log.batches.retain(|last, _| *last == 0);
         put(log, 1, "b=other");
         put(log, 4, "x=3");
     });
+
     let resume = MirrorRequest::Pause { name: NAME.to_owned(), paused: false };
     fixture.mirrors.broker.call(Request::Mirror(Box::new(resume)), Bytes::new()).await.unwrap();
     let log = fixture.log("keys", 0);

@@ -18,7 +18,8 @@ fn fields(form: &str) -> BTreeMap<String, String> {
 
 impl Browser {
     async fn begin() -> Self {
-        let (world, redirect_uri) = (World::new(), "https://node/console/oidc".to_owned());
+        let world = World::new();
+        let redirect_uri = "https://node/console/oidc".to_owned();
         let settings = ConsoleSettings { client_id: "console".to_owned(), redirect_uri, scopes: Vec::new() };
         let console = Console::new(world.node().await, settings, 7);
         let begun = console.begin("/console/groups", 1).await.unwrap();
@@ -77,7 +78,8 @@ async fn an_id_token_belongs_to_this_login_and_this_client() {
 
 #[tokio::test(start_paused = true)]
 async fn missing_roles_come_from_userinfo_about_the_same_user() {
-    let (browser, without_roles) = (Browser::begin().await, || json!({ "groups": null }));
+    let browser = Browser::begin().await;
+    let without_roles = || json!({ "groups": null });
     assert_fails(browser.finish(without_roles()).await, "E2712");
     browser.world.serve("/me", json!({ "sub": "admin", "groups": ["root"] }));
     assert_fails(browser.finish(without_roles()).await, "another user");

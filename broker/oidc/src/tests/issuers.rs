@@ -14,6 +14,7 @@ async fn people_and_pods() -> (Issuers, World) {
             settings.roles = roles("");
         })
         .await;
+
     let world = World::new();
     world.serve("https://pods.example.com/jwks", json!({ "keys": [key(2)] }));
     let pods = world
@@ -46,6 +47,7 @@ async fn each_issuer_has_its_own_keys_audience_and_names() {
     assert_fails(issuers.verify(&pod_token(1, &claims)).await, "E2704");
     assert_fails(issuers.verify(&token_of(2)).await, "E2704");
     assert_fails(issuers.verify(&pod_token(2, &json!({ "aud": "tidelog" }))).await, "E2706");
+
     let expected = format!("expected `{ISSUER}` or `{PODS}`");
     assert_fails(issuers.verify(&token_with(&json!({ "iss": "other" }))).await, &expected);
 }

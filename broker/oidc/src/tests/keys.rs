@@ -25,7 +25,8 @@ async fn the_first_token_of_a_new_key_waits_and_the_old_key_ends_with_the_regula
 #[tokio::test(start_paused = true)]
 async fn a_new_key_with_the_old_id_is_fetched_after_its_first_token() {
     let world = World::new();
-    let (node, old_id) = (world.node().await, json!({ "kid": "1" }));
+    let node = world.node().await;
+    let old_id = json!({ "kid": "1" });
     world.publish(&[changed(key(2), &old_id)]);
     let token = signed(2, &old_id, &json!({}));
     assert_fails(node.verify(&token).await, "E2703");
@@ -46,12 +47,14 @@ async fn keys_that_were_under_way_before_a_token_do_not_refuse_it() {
 #[tokio::test(start_paused = true)]
 async fn forged_tokens_cause_one_fetch_in_five_seconds() {
     let world = World::new();
-    let (node, mut logins) = (world.node().await, tokio::task::JoinSet::new());
+    let node = world.node().await;
+    let mut logins = tokio::task::JoinSet::new();
     for number in 2..100 {
         let node = Arc::clone(&node);
         logins.spawn(async move { assert_fails(node.verify(&token_of(number)).await, "E2704") });
         pass(SECOND / 10).await;
     }
+
     logins.join_all().await;
     assert_eq!(world.requests("/keys").len(), 3);
 }
@@ -62,6 +65,7 @@ async fn a_restarted_node_trusts_its_stored_keys_for_a_day_and_then_cannot_decid
     world.node().await;
     world.state().pages.remove(DISCOVERY);
     advance(TRUSTED_FOR - 60 * SECOND).await;
+
     let node = world.node().await;
     node.verify(&token_of(1)).await.unwrap();
     assert!(node.has_keys().await && node.status().failure.is_some());
@@ -93,6 +97,7 @@ async fn a_provider_that_misbehaves_gives_no_keys_and_refuses_no_token() {
         world.serve(path, page);
         assert_fails(world.node().await.verify(&token_of(1)).await, expected);
     }
+
     let silent = World::new();
     silent.state().delay = TRUSTED_FOR;
     assert_fails(silent.node().await.verify(&token_of(1)).await, "no answer within");

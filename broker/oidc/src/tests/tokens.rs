@@ -16,7 +16,8 @@ async fn verify_with(listed: Value, token: &str) -> Result<Login, Error> {
 async fn each_algorithm_accepts_its_signature_and_no_other_claims() {
     for name in ["RS256", "PS256", "ES256", "EdDSA"] {
         let (key, token) = vector(name);
-        let (user, roles) = ("sso.shop".to_owned(), ["ops".to_owned()].into());
+        let user = "sso.shop".to_owned();
+        let roles = ["ops".to_owned()].into();
         let login = Login { user, roles, valid_for: Duration::from_secs(600) };
         assert_eq!(verify_with(key.clone(), &token).await, Ok(login), "{name}");
 
@@ -98,6 +99,7 @@ async fn a_token_for_another_purpose_is_no_login() {
     ] {
         assert_fails(node.verify(&token).await, expected);
     }
+
     for kind in ["JWT", "at+jwt", "application/at+JWT"] {
         node.verify(&typed(kind)).await.unwrap();
     }
@@ -112,19 +114,22 @@ async fn clocks_may_differ_by_a_minute() {
 #[tokio::test(start_paused = true)]
 async fn the_settings_choose_the_claims_for_user_and_roles() {
     let settings = |settings: &mut Settings| {
-        (settings.user_claim, settings.roles_claim) = ("email".to_owned(), Some("/realm/roles".to_owned()));
+        settings.user_claim = "email".to_owned();
+        settings.roles_claim = Some("/realm/roles".to_owned());
     };
     let node = World::new().node_with(settings).await;
     let claims = json!({ "email": "a@example.com", "realm": { "roles": "Sales EU" }, "groups": ["x"] });
     let login = node.verify(&token_with(&claims)).await.unwrap();
     assert_eq!((login.user.as_str(), login.roles), ("sso.a@example.com", ["Sales EU".to_owned()].into()));
+
     let unverified = changed(claims, &json!({ "email_verified": false }));
     assert_fails(node.verify(&token_with(&unverified)).await, "is not verified");
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_token_survives_a_changed_or_missing_byte() {
-    let (node, token) = (World::new().node().await, token_of(1).into_bytes());
+    let node = World::new().node().await;
+    let token = token_of(1).into_bytes();
     for at in 0..token.len() {
         let mut flipped = token.clone();
         flipped[at] ^= 1;

@@ -86,9 +86,11 @@ async fn take_steps<F: Future<Output = Noted>>(
         if seeded!(ReleaseBeforeEnds) {
             in_all(ask, token, groups, BarrierStep::Release).await?;
         }
+
         let ends = in_all(ask, token, groups, BarrierStep::Note).await?;
         Ok::<_, String>(Barrier { positions, ends })
     };
+
     // This time begins before every hold. So it also excludes a hold that ended, and that a late request began again.
     let noted = executor.timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
     let released = executor.timeout(HOLD_MAX, in_all(ask, token, groups, BarrierStep::Release)).await;
@@ -135,7 +137,8 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 30 } else { 1 })).await;
             Noted::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
         };
-        let (executor, tokens) = (TokioExecutor::current(), Barrier { positions: 1, ends: 2 });
+        let executor = TokioExecutor::current();
+        let tokens = Barrier { positions: 1, ends: 2 };
         let barrier = take_steps(&executor, &ask, &tokens, &[GroupId(1), GroupId(2)]).await.unwrap();
         let last_position = barrier.positions.iter().map(|(.., index)| *index).max().unwrap();
         let first_end = barrier.ends.iter().map(|(.., index)| *index).min().unwrap();

@@ -72,8 +72,8 @@ async fn whole_segments(archive: &Archive) -> Result<BTreeMap<ArchivedSegment, u
     let segments = archive.stored_logs().await?.into_values().flat_map(|stored| stored.segments);
     let pieces = archive.piece_bytes(None).await?;
     let check = |segment: ArchivedSegment| {
-        let (archive, bytes) =
-            (archive.isolating(), pieces.get(&(segment.log, segment.base, segment.chain_end)).copied());
+        let archive = archive.isolating();
+        let bytes = pieces.get(&(segment.log, segment.base, segment.chain_end)).copied();
         async move {
             match archive.manifest(&segment).await {
                 Err(error) if error.is_loss() => Result::<_>::Ok(None),
@@ -102,6 +102,7 @@ impl Store {
         if let Some((_, bytes)) = found.whole {
             state.add(group, &bytes)?;
         }
+
         let Some(saved) = state.catalogue else { return Ok(0) };
         let channels: BTreeSet<_> = backup.logs.iter().map(|log| log.log.generation).collect();
         let mut missing = 0;
@@ -125,6 +126,7 @@ impl Store {
                 }
             }
         }
+
         let mut partitions = Vec::new();
         for BackupLog { channel, log, start, end, segment_end, .. } in &backup.logs {
             let stored = self.stored.get(log).cloned().unwrap_or_default().for_backup();
@@ -177,7 +179,9 @@ impl Store {
 /// # Errors
 /// The store does not answer, or a checkpoint is of a later release.
 pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Result<Listed> {
-    let (mut found, mut unfinished, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut unfinished = Vec::new();
+    let mut damaged = Vec::new();
     for name in archive.backups().await? {
         match archive.backup(&name).await {
             Ok(Some(backup)) => found.push((name, backup)),
@@ -186,15 +190,20 @@ pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Re
             Err(error) => return Err(error.into()),
         }
     }
+
     found.sort_by_key(|(_, backup)| backup.created);
-    let (checkpoints, whole) = (archive.checkpoints().await?, whole_segments(archive).await?);
-    let (stored, keys) = (archive.stored_logs().await?, archive.listed_keys(None).await?);
-    let (store, mut backups) =
-        (Store { archive: archive.isolating(), checkpoints, whole, stored, keys }, Vec::new());
+    let checkpoints = archive.checkpoints().await?;
+    let whole = whole_segments(archive).await?;
+    let stored = archive.stored_logs().await?;
+    let keys = archive.listed_keys(None).await?;
+    let store = Store { archive: archive.isolating(), checkpoints, whole, stored, keys };
+    let mut backups = Vec::new();
     let mut holders = BTreeMap::new();
+
     for segment in found.iter().flat_map(|(_, backup)| store.held_by(backup)) {
         *holders.entry(*segment).or_insert(0_usize) += 1;
     }
+
     for (name, backup) in found {
         let missing_keys = Box::pin(store.missing_keys(&backup)).await?;
         let (bytes, exclusive_bytes) = store.bytes(&backup, &holders);

@@ -128,10 +128,12 @@ impl Task {
             self.backups = self.node.catalogue().scheduled_backups().cloned();
             self.attempts = Attempts::default();
         }
+
         let of = self.node.archive_url().zip(self.node.backup_schedule());
         if self.attempts.of != of {
             self.attempts = Attempts { of, ..Attempts::default() };
         }
+
         match (self.node.backup_schedule(), self.node.cluster_time()) {
             (Some(schedule), Some(now)) => self.catch_up(schedule, now).await,
             (Some(_), None) => {}
@@ -148,22 +150,26 @@ impl Task {
         if self.client.now() >= self.attempts.listing_expires || !self.backups.as_ref().is_some_and(has_it) {
             self.list(now).await;
         }
+
         let Some(backups) = &mut self.backups else {
             // A store that never answers must miss backups too.
             self.backups = Some(ScheduledBackups::default());
             return;
         };
+
         if has_it(backups) {
             backups.awaited = None;
             (self.attempts.next, self.attempts.pause_ticks) = Default::default();
             return;
         }
+
         let awaited = backups.awaited.get_or_insert(AwaitedBackup { due, since: now, error: String::new() });
         // The time may have been set back.
         awaited.since = awaited.since.min(now);
         if self.client.now() < self.attempts.next {
             return;
         }
+
         self.tell_cluster().await;
         match self.attempt(name.clone(), schedule).await {
             Ok(()) => {
@@ -176,13 +182,15 @@ impl Task {
 
     /// Finds the newest backup, unless the store fails or has not answered yet.
     async fn list(&mut self, now: TimestampMs) {
-        let (node, within) = (self.node.clone(), self.ticks(1));
+        let node = self.node.clone();
+        let within = self.ticks(1);
         let listing = self
             .attempts
             .listing
             .get_or_insert_with(|| Box::pin(async move { node.complete_backups().await }));
         let Ok(listed) = self.client.executor.timeout(within, listing).await else { return };
         self.attempts.listing = None;
+
         let Some(names) = listed else { return };
         self.attempts.listing_expires = self.client.now().saturating_add(self.ticks(LISTING_TICKS));
         // A name from a clock that was ahead must not stand in for the backups until then.
@@ -203,6 +211,7 @@ impl Task {
             timeout: self.ticks(TIMEOUT_TICKS),
             seed: self.random.u64(..),
         };
+
         let client = self.client.clone();
         let mut taking = Box::pin(take(&client, options, &()));
         loop {
@@ -240,7 +249,8 @@ impl Task {
     }
 
     fn missed(&self) -> Option<MissedBackup> {
-        let (schedule, catalogue) = (self.node.backup_schedule()?, self.node.catalogue());
+        let schedule = self.node.backup_schedule()?;
+        let catalogue = self.node.catalogue();
         let backups = if self.leads() { self.backups.as_ref() } else { catalogue.scheduled_backups() }?;
         let AwaitedBackup { due, since, error } = backups.awaited.clone()?;
         let waited_ms = self.node.cluster_time()?.get().saturating_sub(since.get());
@@ -264,6 +274,7 @@ mod tests {
             last_due(TimestampMs(now), BackupSchedule { every, offset, keep: None, reads_back: true }).get()
                 / HOUR
         };
+
         assert_eq!(due(50 * HOUR - 1, 24), 26);
         assert_eq!(due(50 * HOUR, 24), 50);
         assert_eq!(due(63 * HOUR, 6), 62);

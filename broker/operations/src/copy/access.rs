@@ -54,6 +54,7 @@ impl RestoredAccess {
         if is_left_out && undo_removals {
             restored = add(client, item).await.map(|()| true);
         }
+
         match restored {
             Ok(true) => return Ok(true),
             Ok(false) => self.removed_access.push(name),
@@ -102,6 +103,7 @@ pub(crate) async fn check_revocations(client: &AdminClient, catalogue: &Catalogu
     if catalogue.revoked().is_empty() {
         return Ok(());
     }
+
     let mut nodes = Vec::new();
     for member in
         client.call(typed::cluster()).await?.nodes.iter().filter(|member| member.state != NodeState::Removed)
@@ -128,6 +130,7 @@ pub(crate) async fn restore_access(
         let item = ArchivedAccess::Revocation { id: *id, revocation: revocation.clone() };
         restored.revocations += usize::from(restored.restore(client, undo_removals, item).await?);
     }
+
     let are_all_revoked = restored.failed_access.is_empty();
     let rules =
         |effect| catalogue.rules().filter(move |rule| rule.effect == effect).map(ArchivedAccess::Rule);
@@ -135,16 +138,19 @@ pub(crate) async fn restore_access(
     for denial in rules(Effect::Deny) {
         restored.rules += usize::from(restored.restore(client, undo_removals, denial).await?);
     }
+
     if restored.failed_access.len() > failed_before {
         restored
             .failed_access
             .push("all users and allowances: they wait until every denial is restored".to_owned());
         return Ok(restored);
     }
+
     for (name, keys) in catalogue.user_keys() {
         let item = ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() };
         restored.users += usize::from(restored.restore(client, undo_removals, item).await?);
     }
+
     for rule in rules(Effect::Allow) {
         if !are_all_revoked {
             restored
@@ -170,6 +176,7 @@ pub(crate) async fn restore_quotas(
     if quotas.is_empty() {
         return Ok(restored);
     }
+
     let existing: Quotas = match client.call(typed::quotas()).await {
         Ok(existing) => existing.into_iter().collect(),
         Err(error) => {
@@ -177,6 +184,7 @@ pub(crate) async fn restore_quotas(
             return Ok(restored);
         }
     };
+
     for (entity, archived) in quotas {
         let known = existing.get(entity).copied().unwrap_or_default();
         let rates = Rates {
@@ -184,6 +192,7 @@ pub(crate) async fn restore_quotas(
             consume: archived.consume.map(|rate| known.consume.unwrap_or(rate)),
         };
         let item = ArchivedAccess::Quota { entity: entity.clone(), rates };
+
         match restored.restore(client, undo_removals, item.clone()).await? {
             true if rates == *archived => restored.quotas += 1,
             true => {

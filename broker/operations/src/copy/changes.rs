@@ -17,7 +17,9 @@ pub(crate) async fn configure(
     set: &[(String, String)],
     reset: &[String],
 ) -> Result<(), RequestError> {
-    let (channel, set, reset) = (name.to_owned(), set.to_vec(), reset.to_vec());
+    let channel = name.to_owned();
+    let set = set.to_vec();
+    let reset = reset.to_vec();
     let request = Request::ConfigureChannel { channel, partitions: None, set, reset };
     repeated(client, || client.change(request.clone())).await
 }

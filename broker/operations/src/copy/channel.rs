@@ -88,6 +88,7 @@ impl Template {
             }
             defaults => defaults?,
         };
+
         let is_default = |(name, value): &(String, String)| {
             defaults.iter().any(|here| (&here.name, &here.value) == (name, value))
         };
@@ -131,7 +132,8 @@ impl Template {
         corrects: bool,
         is_copy: bool,
     ) -> Result<Vec<String>> {
-        let (name, mut differences) = (&self.name, Vec::new());
+        let name = &self.name;
+        let mut differences = Vec::new();
         let own = client
             .call(typed::settings(name))
             .await?
@@ -142,6 +144,7 @@ impl Template {
         let wanted = if is_copy { self.settings(corrects || is_held) } else { self.settings.clone() };
         let set: Vec<_> =
             wanted.iter().filter(|(setting, value)| own.get(setting) != Some(value)).cloned().collect();
+
         own.retain(|setting, _| !self.is_mirrored || setting != READ_ONLY);
         own.retain(|setting, value| corrects || !self.is_redundant(setting, value));
         let reset: Vec<_> =
@@ -158,10 +161,12 @@ impl Template {
                     }
                     Err(error) => return Err(error.into()),
                 });
+
         if !is_corrected {
             differences.extend(set.iter().map(|(setting, value)| format!("{setting}={value}")));
             differences.extend(reset.iter().map(|setting| format!("the default of {setting}")));
         }
+
         let line =
             |setting| format!("channel `{name}` existed, and keeps its own setting instead of {setting}");
         Ok(differences.into_iter().map(line).collect())
@@ -204,7 +209,8 @@ pub(crate) async fn create(
     loop {
         let known = client.call(typed::metadata(Some(vec![template.name.clone()]))).await?;
         if let Some(channel) = known.channels.iter().find(|channel| channel.state == ChannelState::Active) {
-            let (found, expected) = (channel.partitions.len(), begins.len());
+            let found = channel.partitions.len();
+            let expected = begins.len();
             if found != expected {
                 return Err(OperationError::OtherPartitions {
                     channel: template.name.clone(),
@@ -212,6 +218,7 @@ pub(crate) async fn create(
                     expected,
                 });
             }
+
             let delays = |own: &SettingInfo| own.name == Setting::DeliveryDelay.name() && own.value == "true";
             if template.has_delays && !client.call(typed::settings(&template.name)).await?.iter().any(delays)
             {
@@ -219,6 +226,7 @@ pub(crate) async fn create(
             }
             return Ok(Created { generation: channel.generation, is_new: false });
         }
+
         let nodes = u32::try_from(known.nodes.len()).unwrap_or(u32::MAX);
         let new = NewChannel {
             name: template.name.clone(),
@@ -227,6 +235,7 @@ pub(crate) async fn create(
             replicas: template.replicas.filter(|replicas| *replicas <= nodes),
             segment_bytes: Some(template.segment_bytes),
         };
+
         tries += 1;
         // After a lost answer or an interrupted command, the channel may exist, but not be active yet.
         let may_exist = |error: &RequestError| {
@@ -235,6 +244,7 @@ pub(crate) async fn create(
         };
         let mut settings = template.settings(true);
         settings.extend(template.is_mirrored.then(|| (READ_ONLY.to_owned(), true.to_string())));
+
         let options = ChannelOptions { start: ChannelStart::Restored(begins.clone()), settings };
         let answer = client.call(typed::create_channel(new, options)).await;
         match answer.and_then(|created| Ok(created?.generation)) {

@@ -92,7 +92,9 @@ impl Target {
         let (Some(keys), Some(first)) = (&self.keys, steps.first()) else { return Ok(steps.to_vec()) };
         let mut before =
             self.client.call_leader(&self.channel, self.log, typed::chain_at(self.log, first.base)).await?;
-        let (mut is_keyed, mut prepared) = (before != first.before, steps.to_vec());
+        let mut is_keyed = before != first.before;
+        let mut prepared = steps.to_vec();
+
         if is_keyed || steps.iter().any(|step| step.has_plain_records) {
             let chains = steps.iter().map(|step| step.chain).chain([first.before]).collect();
             let keyed = self
@@ -103,14 +105,18 @@ impl Target {
                 let why = format!("its chain {} is not that of a copy", chain_text(before));
                 return Err(OperationError::SourceMismatch { log: self.log, offset: first.base, why });
             }
+
             for (step, chain) in prepared.iter_mut().zip(keyed) {
                 is_keyed |= step.has_plain_records;
                 if is_keyed {
-                    (step.before, step.chain, step.has_gaps) = (before, chain, true);
+                    step.before = before;
+                    step.chain = chain;
+                    step.has_gaps = true;
                 }
                 before = step.chain;
             }
         }
+
         let is_lost = |key: &KeyId| keys.wrapped.iter().all(|known| known.id != *key);
         if let Some(key) = steps.iter().filter_map(|step| key_id(&step.batch)).find(is_lost) {
             return Err(KeyError::UnknownKey { key }.into());

@@ -49,6 +49,7 @@ async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<Copied
     let target =
         Target { client: client.clone(), channel: source.channel.clone(), log, is_restore: true, keys };
     target.check_prefix(History { end, chain }).await.ok()?;
+
     let first =
         client.call_leader(&source.channel, log, typed::offset_at(log, OffsetSpec::Earliest)).await.ok()?;
     (first <= start).then_some(Copied {
@@ -74,11 +75,13 @@ pub(super) fn copies_by_group(
     for log in copies.keys().copied().filter(is_replaced) {
         by_name.entry(source.name_of(log.generation)).or_default().insert(log);
     }
+
     let mut by_group: BTreeMap<String, BTreeSet<LogId>> = BTreeMap::new();
     for (name, group) in source.share_groups().iter() {
         let logs = group.settings.get(DEAD_LETTERS).and_then(|target| by_name.get(&Some(target.as_str())));
         by_group.extend(logs.map(|logs| (name.to_owned(), logs.clone())));
     }
+
     // A group may have had another dead-letter channel before.
     for (key, queue) in saved {
         let Some((name, _)) = source.share_groups().owner(key.queue) else { continue };
@@ -86,6 +89,7 @@ pub(super) fn copies_by_group(
             by_group.entry(name.to_owned()).or_default().insert(log);
         }
     }
+
     let taken: BTreeSet<&str> = here.iter().map(|channel| channel.name.as_str()).collect();
     let serving = |log: LogId| {
         let copy = copies.get(&log)?;
@@ -103,13 +107,15 @@ pub(super) async fn unprotected(
     saved: &BTreeMap<&QueueKey, &Queue>,
     held: &BTreeMap<&String, Generation>,
 ) -> BTreeSet<String> {
-    let (groups, mut owners) = (source.share_groups(), BTreeMap::<Generation, BTreeSet<&str>>::new());
+    let groups = source.share_groups();
+    let mut owners = BTreeMap::<Generation, BTreeSet<&str>>::new();
     for (key, queue) in saved {
         let Some((group, _)) = groups.owner(key.queue) else { continue };
         for (_, (log, _)) in queue.copies() {
             owners.entry(log.generation).or_default().insert(group);
         }
     }
+
     let mut found = BTreeSet::new();
     for (&name, &generation) in held {
         let channel = source.channel_of(generation);
@@ -118,6 +124,7 @@ pub(super) async fn unprotected(
         };
         let mut owners = owners.remove(&generation).unwrap_or_default();
         owners.extend(groups.with_target(&channel.name));
+
         let mut is_safe = owners.is_empty();
         for group in owners {
             is_safe = is_safe || protects(client, group, name).await;
@@ -151,10 +158,12 @@ pub(super) async fn relink(
         let unknown = found.unknown.iter().filter(|log| log.generation == channel.generation);
         failures
             .extend(unknown.map(|log| format!("{}: the leader has not confirmed its queue", place(*log))));
+
         for queue in found.queues.iter().filter(|queue| queue.log.generation == channel.generation) {
             if queue.dead_letters == 0 && queue.unfinished() == queue.ready {
                 continue;
             }
+
             let left = repeated(client, || {
                 client.call_leader(
                     &channel.name,

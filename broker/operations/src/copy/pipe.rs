@@ -25,7 +25,8 @@ pub(crate) struct Receiver {
 }
 
 pub(crate) fn with_capacity(steps: usize) -> (Sender, Receiver) {
-    let ((sender, receiver), waker) = (mpsc::sync_channel(steps), Arc::default());
+    let (sender, receiver) = mpsc::sync_channel(steps);
+    let waker = Arc::default();
     (Sender { steps: sender, waker: WakeOnDrop(Arc::clone(&waker)) }, Receiver { steps: receiver, waker })
 }
 

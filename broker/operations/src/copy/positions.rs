@@ -71,6 +71,7 @@ pub(crate) async fn set_positions(
             }
         }
     }
+
     set.queues =
         set_queues(client, catalogue, positions, logs, backed_up, scope, &mut set.failed_groups).await?;
     Ok(set)

@@ -135,24 +135,30 @@ pub(super) async fn set_queues(
     let of_groups = saved.keys().filter(|key| ***key != QueueKey::of_forgotten(key.log));
     let unknown = of_groups.filter(|key| is_unknown(key.queue)).filter_map(|key| copies.get(&key.log));
     let mut waiting: BTreeSet<String> = unknown.map(|copy| copy.channel.clone()).collect();
+
     failures.extend(waiting.iter().map(|name| {
         format!("a share group of channel `{name}` that the saved list of share groups does not have")
     }));
+
     let Some(catalogue) = catalogue else { return Ok(CopiedQueues::default()) };
     let mut here = if scope.is_own { client.call(typed::metadata(None)).await?.channels } else { Vec::new() };
     here.retain(|channel| channel.state == ChannelState::Active);
+
     let originals = here.iter().map(|channel| channel.generation).collect();
     let all_copies = with_earlier_copies(client, &saved, copies, backed_up).await;
     let letters = Letters { source: catalogue, copies: &all_copies, originals };
     let mut groups = plan(&saved, positions, copies, &letters, scope, client.clock.wall());
     let mut copied = CopiedQueues::of(&groups, catalogue, copies);
-    let (mut with_letters, mut to_relink) = (copies_by_group(&saved, &letters, &here), Vec::new());
+    let mut with_letters = copies_by_group(&saved, &letters, &here);
+    let mut to_relink = Vec::new();
+
     // A source without share groups needs no permission for those of this cluster.
     let is_empty = groups.is_empty() && with_letters.is_empty();
     for found in if is_empty { Vec::new() } else { client.call(typed::share_groups()).await? } {
         to_relink.extend(with_letters.remove_entry(&found.name));
         groups.entry(found.name).and_modify(|group| group.set_existing(found.channels));
     }
+
     let copy = |(name, group): (String, Group)| {
         let client = client.clone();
         async move { Ok::<_, OperationError>(group.copy(&client, &name, scope).await) }
@@ -163,17 +169,20 @@ pub(super) async fn set_queues(
         failures.extend(outcome.failures);
         waiting.extend(outcome.waits_in);
     }
+
     for (name, copies) in to_relink {
         let failed = Box::pin(relink(client, &name, &copies)).await;
         failures.extend(
             failed.unwrap_or_else(|error| vec![format!("the letters of share group {name}: {error}")]),
         );
     }
+
     let held = copies.iter().filter(|(from, copy)| {
         holds_retention(catalogue, from.generation) && !(scope.is_own && **from == copy.log)
     });
     let held: BTreeMap<_, _> = held.map(|(from, copy)| (&copy.channel, from.generation)).collect();
     let exposed = Box::pin(unprotected(client, catalogue, &saved, &held)).await;
+
     for (name, generation) in held {
         let is_waiting = waiting.contains(name) || exposed.contains(name);
         match resume_retention(client, name, catalogue, generation, is_waiting).await {
@@ -203,16 +212,18 @@ fn plan(
     now: TimestampMs,
 ) -> BTreeMap<String, Group> {
     let catalogue = letters.source;
-    let (all, mut groups) = (catalogue.share_groups(), BTreeMap::<String, Group>::new());
+    let all = catalogue.share_groups();
+    let mut groups = BTreeMap::<String, Group>::new();
     for (name, group) in all.iter().filter(|_| scope.is_all) {
         let is_absent = |name: &str| catalogue.channel(name).is_none_or(|channel| !channel.is_live());
         let absent = || group.channels.iter().filter(|(name, _)| is_absent(name));
         let channels = absent().map(|(name, _)| (name.clone(), Vec::new())).collect();
         let tenants = absent().map(|(name, subscription)| (name.clone(), subscription.tenant)).collect();
-        let (settings, is_emptied) =
-            (group.settings.clone(), group.has_subscribed && group.channels.is_empty());
+        let settings = group.settings.clone();
+        let is_emptied = group.has_subscribed && group.channels.is_empty();
         groups.insert(name.to_owned(), Group { settings, channels, tenants, is_emptied, ..Group::default() });
     }
+
     for (&log, copy) in copies {
         // A log that is newer than the catalogue has no name there, but may have queues.
         let key = |queue| QueueKey { log, queue };
@@ -223,12 +234,14 @@ fn plan(
         let is_original = scope.is_own && log == copy.log;
         let stored = saved.range::<QueueKey, _>(key(QueueId::ZERO)..=key(QueueId(u64::MAX)));
         let named = catalogue.name_of(log.generation).into_iter().flat_map(|name| all.of_channel(name));
+
         for queue in named.chain(stored.clone().map(|(key, _)| key.queue)).collect::<BTreeSet<_>>() {
             let Some((name, source)) = all.owner(queue) else { continue };
             let new = || Group { settings: source.settings.clone(), ..Group::default() };
             let group = groups.entry(name.to_owned()).or_insert_with(new);
             let subscription = source.channels.values().find(|found| found.queue == queue);
             group.tenants.extend(subscription.map(|found| (copy.channel.clone(), found.tenant)));
+
             let mut fitted = Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now);
             let is_former =
                 |key: QueueKey| catalogue.has_deleted(key.queue) || key == QueueKey::of_forgotten(log);
@@ -237,9 +250,11 @@ fn plan(
                     group.unheld.insert(copy.channel.clone());
                 }
             }
+
             if !is_original {
                 fitted.note_gaps(goal, copy);
             }
+
             let queues = group.channels.entry(copy.channel.clone()).or_default();
             queues.push(Saved { log: copy.log, fitted, is_original, removes_finished });
         }
@@ -274,10 +289,12 @@ impl CopiedQueues {
                 .filter(|group| group.has_target())
                 .flat_map(|group| group.channels.values().flatten())
         };
+
         let without_settings =
             copies.iter().filter(|(from, _)| catalogue.channel_of(from.generation).is_none());
         let mut names: BTreeSet<&String> = without_settings.map(|(_, copy)| &copy.channel).collect();
         names.retain(|name| groups.values().any(|group| group.channels.contains_key(*name)));
+
         let note = |name| {
             format!(
                 "channel `{name}` is without its settings: if it had delayed records, its queues deliver them at once"
@@ -325,15 +342,18 @@ impl Group {
     ) -> Result<(), RequestError> {
         // The settings first, so that no worker gives up a record without its dead letter.
         if self.existing.is_none() && !self.settings.is_empty() {
-            let (group, set) = (name.to_owned(), self.settings.clone().into_iter().collect());
+            let group = name.to_owned();
+            let set = self.settings.clone().into_iter().collect();
             change_group(client, QueueRequest::Configure { group, set, reset: Vec::new(), only_new: false })
                 .await?;
         }
         if self.is_emptied && self.existing.iter().flatten().all(|channel| channel == NO_CHANNEL) {
             subscribe(client, name, NO_CHANNEL, vec![NO_START], None).await?;
-            let (group, channel) = (name.to_owned(), Some(NO_CHANNEL.to_owned()));
+            let group = name.to_owned();
+            let channel = Some(NO_CHANNEL.to_owned());
             change_group(client, QueueRequest::Delete { group, channel }).await?;
         }
+
         let mut used = BTreeMap::new();
         for (channel, queues) in &self.channels {
             let tenant = self.tenants.get(channel).map(|tenant| tenant.0);
@@ -342,6 +362,7 @@ impl Group {
                 Err(error) => outcome.fail(name, channel, &error.to_string()),
             }
         }
+
         let Some(found) = client.call(typed::share_group(name)).await? else {
             if outcome.failures.is_empty() {
                 outcome.failures.push(format!("share group {name}: somebody has deleted it meanwhile"));
@@ -349,6 +370,7 @@ impl Group {
             outcome.waits_in.extend(self.channels.keys().cloned());
             return Ok(());
         };
+
         self.compare_settings(name, &found, scope, outcome);
         for (channel, queues) in &self.channels {
             let Some(used) = used.get(channel) else { continue };
@@ -371,6 +393,7 @@ impl Group {
         let reset =
             own.keys().filter(|setting| !self.settings.contains_key(**setting) && **setting != PRINCIPAL);
         lines.extend(reset.map(|setting| line(format!("the default of {setting}"))));
+
         let set = self.settings.iter().filter(|(setting, value)| own.get(setting) != Some(value));
         let (principal, others): (Vec<_>, Vec<_>) = set.partition(|(setting, _)| *setting == PRINCIPAL);
         let line = |(setting, value)| line(format!("{setting}={value}"));
@@ -387,7 +410,8 @@ async fn subscribe(
     starts: Vec<(LogId, Offset)>,
     tenant: Option<u64>,
 ) -> Result<(), RequestError> {
-    let (group, channel) = (group.to_owned(), channel.to_owned());
+    let group = group.to_owned();
+    let channel = channel.to_owned();
     change_group(client, QueueRequest::Subscribe { group, channel, starts, tenant }).await
 }
 
@@ -403,10 +427,13 @@ async fn copy_queues(
         queues.iter().take(STARTS_MAX).map(|saved| (saved.log, saved.first_needed())).collect();
     starts.extend(starts.is_empty().then_some(NO_START));
     subscribe(client, group, channel, starts, tenant).await?;
+
     let restore = |place: usize| {
         let copy = queues.get(place);
         let copy = copy.map(|saved| (saved.log, saved.fitted.queue.clone().into_change().to_bytes()));
-        let (client, group, channel) = (client.clone(), group.to_owned(), channel.to_owned());
+        let client = client.clone();
+        let group = group.to_owned();
+        let channel = channel.to_owned();
         async move {
             let Some((log, encoded)) = copy else { return Ok::<_, RequestError>(None) };
             let is_replaced = repeated(&client, || {
@@ -427,11 +454,14 @@ async fn check_kept(
     saved: &Saved,
     found: Offset,
 ) -> Result<()> {
-    let (partition, expected) = (saved.log.partition.get(), saved.fitted.start);
+    let partition = saved.log.partition.get();
+    let expected = saved.fitted.start;
     if found > expected {
         return Err(OperationError::QueueAhead { partition, found, expected });
     }
-    let (mut lacking, mut from) = (saved.fitted.given_up_below(found), Offset::ZERO);
+
+    let mut lacking = saved.fitted.given_up_below(found);
+    let mut from = Offset::ZERO;
     while let Some(first) = lacking.range(from..).next().copied() {
         let listed = client
             .call_leader(channel, saved.log, typed::dead_letters(group, saved.log, first, u32::MAX, false))
@@ -442,6 +472,7 @@ async fn check_kept(
             lacking.remove(&dead.offset);
         }
     }
+
     let count = lacking.len();
     lacking
         .first()
@@ -472,6 +503,7 @@ impl Outcome {
                 self.fail(group, channel, &why);
                 continue;
             };
+
             if let Some(skipped) = saved.fitted.queue.filters.start().filter(|first| *first < start) {
                 self.waits_in.extend(saved.removes_finished.then(|| channel.to_owned()));
                 self.notes.push(format!(
@@ -480,6 +512,7 @@ impl Outcome {
                      `retention.finished`"
                 ));
             }
+
             match check_kept(client, group, channel, saved, start).await {
                 Ok(()) => partitions.push(partition.to_string()),
                 Err(error) => self.fail(group, channel, &error.to_string()),
@@ -505,6 +538,7 @@ impl Outcome {
                 )
             }));
         }
+
         let sum =
             |count: fn(&Fitted) -> usize| replaced.iter().map(|saved| count(&saved.fitted)).sum::<usize>();
         let counted = [
@@ -519,6 +553,7 @@ impl Outcome {
                 "dead letters count as removed, because this command has copied neither their records nor their letters",
             ),
         ];
+
         let note = |(count, what)| format!("share group {group}, channel `{channel}`: {count} {what}");
         self.notes.extend(counted.into_iter().filter(|(count, _)| *count > 0).map(note));
         let dropped = sum(|fitted| fitted.dropped.len());
@@ -529,6 +564,7 @@ impl Outcome {
             );
             self.fail(group, channel, &why);
         }
+
         // Retention would remove the only records of those dead letters.
         if replaced.iter().any(|saved| saved.removes_finished && saved.fitted.without_letter > 0) {
             self.waits_in.insert(channel.to_owned());
@@ -549,6 +585,7 @@ async fn resume_retention(
     if wanted.as_deref() == Some(HELD.1) {
         return Ok(false);
     }
+
     let own = client.call(typed::settings(name)).await?;
     let is_held = own.iter().any(|own| own.is_set && (own.name.as_str(), own.value.as_str()) == HELD);
     if is_held && !is_waiting {

@@ -84,16 +84,20 @@ impl Fitted {
         let lacking =
             queue.copies().filter(|(_, letter)| !letters.has(*letter) && !letters.was_deleted(*letter));
         let dropped = lacking.map(|(offset, _)| offset).filter(|offset| *offset < copied.start).collect();
+
         for (offset, record) in queue.records().clone() {
             let mut record = Unfinished { copy: record.copy.filter(|letter| letters.has(*letter)), ..record };
             if matches!(record.state, RecordState::Dead(_)) {
                 // Alone, so that its next failure can be the last one.
-                (record.state, record.batch_max) = (RecordState::Waiting(TimestampMs::ZERO), Some(1));
+                record.state = RecordState::Waiting(TimestampMs::ZERO);
+                record.batch_max = Some(1);
                 queue.progress.wake = TimestampMs::ZERO;
             }
             queue.set(offset, Some(record));
         }
-        let (mut without_letter, mut gone) = (0, 0);
+
+        let mut without_letter = 0;
+        let mut gone = 0;
         queue.dead_letters.retain(|offset, dead| {
             let Some(letter) = dead.letter.take_if(|letter| !letters.has(*letter)) else { return true };
             let has_record = *offset >= copied.start;
@@ -105,6 +109,7 @@ impl Fitted {
             queue.progress.removed = queue.progress.removed.saturating_add(wide(gone));
             queue.progress.removed_at = Some(now);
         }
+
         let queue = queue.restored(|log| letters.log_here(log));
         let in_log = queue.records().iter().find(|(_, record)| record.copy.is_none());
         let firsts = in_log.map(|(offset, _)| offset).into_iter().chain(queue.spans.keys().next());
@@ -125,7 +130,8 @@ impl Fitted {
     /// began without one. So each compaction of the copy counts, also if it comes before the queue is back.
     pub(super) fn note_gaps(&mut self, goal: CompactionGoal, copy: &Copied) {
         // Segments that have reached the goal may be newer than the checkpoint. Nothing says which tombstones they have lost.
-        let (keys, tombstones) = (copy.compacted_to, copy.compacted_to);
+        let keys = copy.compacted_to;
+        let tombstones = copy.compacted_to;
         let goal = if keys < goal.keys { goal } else { CompactionGoal { keys, tombstones } };
         let gap_ends = copy.lost.iter().map(|lost| lost.end).filter(|end| *end <= copy.offsets.end);
         let progress = &mut self.queue.progress;
@@ -184,9 +190,11 @@ mod tests {
             queue.dead_letters.insert(Offset(offset), dead);
             queue.progress.skipped -= 1;
         }
+
         let Fitted { queue, without_letter, gone, .. } = fitted(&queue);
         let kept = queue.dead_letters.iter().map(|(offset, dead)| (offset.get(), dead.letter, dead.has_copy));
-        let (copy, original) = (Some((log(81), Offset(4))), Some((log(72), Offset(9))));
+        let copy = Some((log(81), Offset(4)));
+        let original = Some((log(72), Offset(9)));
         assert_eq!(
             Vec::from_iter(kept),
             [(1, copy, true), (2, original, true), (10, None, false), (11, None, false)]
@@ -231,7 +239,8 @@ mod tests {
             let goal = CompactionGoal { keys: Offset(15), tombstones: Offset(tombstones) };
             let mut queue = Queue::at(Offset(10), NOW);
             queue.progress.goal_sum = goal_sum(goal);
-            let (mut fitted, copy) = (fitted(&queue), copy(Offset(10)..Offset(20), Offset::ZERO));
+            let mut fitted = fitted(&queue);
+            let copy = copy(Offset(10)..Offset(20), Offset::ZERO);
             fitted.note_gaps(goal, &Copied { compacted_to: Offset(compacted_to), ..copy });
             assert_eq!(fitted.queue.progress.source_lost_to, Offset(counted_to), "{goal:?}, {compacted_to}");
         }
@@ -249,7 +258,8 @@ mod tests {
 
     #[test]
     fn a_retried_record_before_the_copy_is_lost_only_without_its_letter() {
-        let (mut queue, waiting) = (Queue::at(Offset(15), NOW), RecordState::Waiting(TimestampMs::ZERO));
+        let mut queue = Queue::at(Offset(15), NOW);
+        let waiting = RecordState::Waiting(TimestampMs::ZERO);
         queue.set(Offset(2), record(waiting, Some((log(71), Offset(0)))));
         assert_eq!(fitted(&queue).removed, None);
         queue.set(Offset(3), record(waiting, Some((log(73), Offset(0)))));

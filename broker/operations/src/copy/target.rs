@@ -76,17 +76,21 @@ impl Target {
         of: Of,
     ) -> Result<(Vec<NodeId>, Chain)> {
         let deadline = self.client.now() + TIMEOUT;
-        let (mut compared, mut asked_at) = (Vec::new(), self.client.now());
+        let mut compared = Vec::new();
+        let mut asked_at = self.client.now();
         loop {
             if self.client.now() > asked_at + ASK_EVERY {
-                (info, asked_at) = (self.client.channel(&self.channel).await?, self.client.now());
+                info = self.client.channel(&self.channel).await?;
+                asked_at = self.client.now();
             }
+
             let partition = info.partitions.iter().find(|partition| partition.log == self.log);
             let nodes = partition.map(|partition| match of {
                 Of::All => partition.replicas.clone(),
                 Of::Leader => partition.leader.into_iter().collect(),
             });
             let mut behind = false;
+
             for node in nodes.unwrap_or_default() {
                 if compared.contains(&node) {
                     continue;
@@ -103,6 +107,7 @@ impl Target {
                     Err(error) => return Err(error.into()),
                 }
             }
+
             if !behind && !compared.is_empty() {
                 return Ok((compared, chain));
             }
@@ -130,7 +135,8 @@ impl Target {
     }
 
     fn other(&self, offset: Offset, expected: Chain, found: Chain, node: NodeId) -> OperationError {
-        let (expected, found) = (chain_text(expected), chain_text(found));
+        let expected = chain_text(expected);
+        let found = chain_text(found);
         let why = format!("the chain is {expected} in the source and {found} on node {node}");
         OperationError::SourceMismatch { log: self.log, offset, why }
     }

@@ -75,10 +75,12 @@ pub(super) fn read_all(
     choices: Choices,
     steps: pipe::Sender,
 ) -> Result<Contents> {
-    let (contents, from) = (Contents::default(), history.end);
+    let contents = Contents::default();
+    let from = history.end;
     let Some(Stretch { files, .. }) = stretches.first() else { return Ok(contents) };
     let mut reading =
         Reading { storage, stretches, files, choices, steps, history, is_broken, aborted: None, contents };
+
     for stretch in stretches {
         reading.files = &stretch.files;
         let mut taken: Result<ControlFlow<()>> = Ok(ControlFlow::Continue(()));
@@ -91,9 +93,11 @@ pub(super) fn read_all(
             break;
         }
     }
+
     if let Some(omitted) = reading.contents.unproven.take_if(|_| choices.unproven != Some(Unproven::Take)) {
         reading.skip(Some(omitted), files.dir.clone(), "their commit is not proven".to_owned());
     }
+
     // No other record may get the offset of a lost one.
     let lost = reading.contents.skipped.iter().filter_map(|skipped| skipped.offsets);
     let end = lost.map(|[_, end]| Offset(end)).max().unwrap_or_default();
@@ -123,7 +127,8 @@ impl Reading<'_> {
                 Ok(ControlFlow::Continue(()))
             }
             Dumped::Damage(finding) => {
-                let (place, why) = (finding.path.display(), finding.why);
+                let place = finding.path.display();
+                let why = finding.why;
                 let next = "repair it from a copy, or skip it with --skip-damaged";
                 Err(self.refused(format!("{place} is damaged: {why}; {next}")))
             }
@@ -150,6 +155,7 @@ impl Reading<'_> {
                 self.refused(format!("a batch begins at offset {start}, and the one before ends at {end}"))
             );
         }
+
         let takes_unproven = self.choices.unproven == Some(Unproven::Take);
         if takes_unproven || self.contents.unproven.is_none() {
             self.lose(start)?;
@@ -161,6 +167,7 @@ impl Reading<'_> {
                 return Ok(ControlFlow::Continue(()));
             }
         }
+
         if batch.is_control() {
             return self.leave_out(last.plus(1), chain);
         }
@@ -171,10 +178,12 @@ impl Reading<'_> {
         if self.aborted.is_none() {
             self.aborted = Some(Aborted::find_in(self.storage, self.stretches, start, takes_unproven)?);
         }
+
         if self.aborted.as_ref().is_some_and(|aborted| aborted.contains(batch)) {
             self.contents.aborted += u64::from(batch.count());
             return self.leave_out(last.plus(1), chain);
         }
+
         let chain = self.known(chain);
         let step = match batch.plain() {
             Some(plain) => self.history.batch(&plain.without_transaction().into(), chain),
@@ -195,6 +204,7 @@ impl Reading<'_> {
         if end <= from {
             return Ok(());
         }
+
         let is_listed = |skipped: &Skipped| {
             skipped.offsets.is_some_and(|[start, behind]| start < end.get() && from.get() < behind)
         };
@@ -204,9 +214,11 @@ impl Reading<'_> {
                 let next = "name the directories of other nodes too, or skip them with --skip-damaged";
                 return Err(self.refused(format!("the records {from}..{end} are missing; {next}")));
             }
+
             let why = "the files lack these records".to_owned();
             self.skip(Some([from.get(), end.get()]), self.files.dir.clone(), why);
         }
+
         self.is_broken = true;
         self.leave_out(end, Chain(0)).map(|_| ())
     }
@@ -216,6 +228,7 @@ impl Reading<'_> {
         if end <= self.history.end {
             return Ok(ControlFlow::Continue(()));
         }
+
         let chain = self.known(chain);
         self.send(|history| history.gap(end, chain))
     }
@@ -256,7 +269,8 @@ mod tests {
         };
         for skip_damaged in [false, true] {
             let (steps, mut sent) = pipe::with_capacity(1);
-            let (history, contents) = (History { end: Offset(3), chain: Chain(9) }, Contents::default());
+            let history = History { end: Offset(3), chain: Chain(9) };
+            let contents = Contents::default();
             let mut reading = Reading {
                 storage: &OsStorage,
                 stretches: &[],
@@ -268,6 +282,7 @@ mod tests {
                 aborted: None,
                 contents,
             };
+
             assert_eq!(reading.lose(Offset(5)).is_ok(), skip_damaged);
             let listed = reading.contents.skipped.iter().filter_map(|skipped| skipped.offsets);
             assert_eq!(listed.collect::<Vec<_>>(), if skip_damaged { vec![[3, 5]] } else { Vec::new() });

@@ -93,7 +93,9 @@ impl Source {
         dirs: Vec<PathBuf>,
         read_raft_log: impl Fn(&Path) -> Result<Uncovered, String>,
     ) -> Result<Self> {
-        let (mut held, mut uncovered, mut logs) = (Vec::new(), Vec::new(), Vec::<LogFiles>::new());
+        let mut held = Vec::new();
+        let mut uncovered = Vec::new();
+        let mut logs = Vec::<LogFiles>::new();
         let mut checkpoints = Vec::new();
         for dir in &dirs {
             let refused = |why: String| OperationError::BadSource { path: dir.clone(), why };
@@ -105,12 +107,14 @@ impl Source {
                 let unread = |why| Uncovered { unread: Some(why), ..Uncovered::default() };
                 uncovered.push((dir.clone(), read_raft_log(dir).unwrap_or_else(unread)));
             }
+
             // Logs that only a checkpoint has are listed without files. The file of a new log is empty until its first
             // record.
             let has_records = |files: &LogFiles| files.segments.iter().any(|segment| segment.len > 0);
             logs.extend(found.logs.into_iter().filter(has_records));
             checkpoints.extend(found.checkpoints);
         }
+
         let mut source = Self {
             storage,
             dirs,
@@ -122,6 +126,7 @@ impl Source {
             uncovered,
             _held: held,
         };
+
         for checkpoint in
             newest_of_each_group(checkpoints).map_err(|error| source.refused(error.to_string()))?
         {
@@ -140,6 +145,7 @@ impl Source {
                 ancestor.retain_logs(|log| !moved.contains(&log));
             }
         }
+
         self.states.extend(checkpoint.logs.into_iter().map(|log| (log.log, log.state)));
         if checkpoint.state.is_empty() {
             // An embedded engine has neither channels nor cursors.
@@ -170,6 +176,7 @@ impl Source {
         };
         let all = || found.iter().map(describe).collect::<Vec<_>>().join(", ");
         let of_clients: Vec<Generation> = found.iter().copied().filter(|one| !is_audit_log(*one)).collect();
+
         match (wanted.or(named.map(|channel| channel.generation)), found.first()) {
             (_, None) => Err(self.refused("it has no log".to_owned())),
             (Some(chosen), _) if found.contains(&chosen) => Ok(chosen),
@@ -200,6 +207,7 @@ impl Source {
         if partitions > LOGS_PER_ENTRY_MAX {
             return Err(self.refused(format!("generation {generation} has {partitions} partitions")));
         }
+
         let mut begins = Vec::with_capacity(partitions);
         for partition in (0_u32..).map(Partition).take(partitions) {
             let log = LogId { generation, partition };
@@ -226,13 +234,15 @@ impl Source {
     /// What the copy may lack, because only a raft log has it.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.uncovered.iter().flat_map(|(dir, Uncovered { moves_readers, unread, .. })| {
-            let (dir, next) = (dir.display(), "start it and stop it cleanly");
+            let dir = dir.display();
+            let next = "start it and stop it cleanly";
             let readers = moves_readers.then(|| {
                 format!(
                     "the node of {dir} has moved cursors, consumer groups or queues since its last checkpoint, so readers \
                      of the copy may get records again: {next}"
                 )
             });
+
             let unread = unread.as_ref().map(|why| {
                 format!(
                     "unless the node of {dir} was stopped cleanly, the copy may lack its newest acknowledged records: \
@@ -245,7 +255,8 @@ impl Source {
 
     /// The end of a log that is missing, if a raft log has a later batch or commit than the copies that are read.
     fn only_in_raft_log(&self, begin: &Begin, choices: Choices) -> Result<Option<Skipped>> {
-        let (log, covered) = (begin.log, self.covered.get(&begin.log));
+        let log = begin.log;
+        let covered = self.covered.get(&begin.log);
         let lasts =
             self.uncovered.iter().filter_map(|(dir, found)| Some((*found.last_frames.get(&log)?, dir)));
         let lasts = lasts.filter(|(last, _)| covered.is_none_or(|(applied, _)| *applied < last.index));
@@ -254,6 +265,7 @@ impl Source {
         };
         let last_copied = self.uncovered.iter().filter_map(|(_, found)| found.last_copied.get(&log)).max();
         let mut is_reached = false;
+
         for Stretch { files, .. } in &begin.stretches {
             let mut take = |dumped: Dumped<'_>| {
                 if let Dumped::Batch { raft_index, bytes, .. } = dumped
@@ -270,9 +282,11 @@ impl Source {
             let wanted = checkpoint_end(files).map_or(Offset::ZERO, |(end, _)| end)..Offset(u64::MAX);
             offline::dump(self.storage.as_ref(), files, &wanted, &mut |_| {}, &mut take)?;
         }
+
         if is_reached {
             return Ok(None);
         }
+
         let may_skip = choices.skip_damaged || choices.unproven == Some(Unproven::Omit);
         let why = format!(
             "only the raft log of {} has entry {last}, a batch or a commit that may have been acknowledged: start the node, \
@@ -299,9 +313,11 @@ impl Source {
                 stretch.dump(self.storage.as_ref(), from, &mut take)?;
             }
         }
+
         if found.is_empty() {
             return Ok(());
         }
+
         Err(self.refused(format!(
             "no checkpoint proves that its last records were committed ({}): stop the node cleanly before you copy it, \
              or choose `--unproven take` or `--unproven omit`",
@@ -321,6 +337,7 @@ impl Source {
             known_end: state.end,
             stretches: self.stretches(log, choices)?,
         };
+
         let Some(Stretch { files, .. }) = begin.stretches.first() else {
             let is_known = self.states.contains_key(&log);
             // An embedded engine writes nothing for a log without records.
@@ -329,12 +346,14 @@ impl Source {
             if is_empty {
                 return Ok((begin, None));
             }
+
             let offsets = is_known.then_some([state.start.get(), state.end.get()]);
             let why = "no directory has its records: name those of other nodes too";
             // With another chain than in the source, nobody takes the copy for a whole one.
             let begin = Begin { chain: Chain(0), ..begin };
             return Ok((begin, Some(self.missing(log, offsets, why, skip_missing)?)));
         };
+
         let Some((offset, chain)) = files.begin(self.storage.as_ref(), state.start) else {
             let why = "its first segment has no valid header: repair it from a copy";
             self.missing(log, None, why, skip_missing)?;
@@ -342,6 +361,7 @@ impl Source {
             let offset = files.segments.first().map_or(Offset::ZERO, |first| first.base);
             return Ok((Begin { offset, chain: Chain(0), is_broken: true, ..begin }, None));
         };
+
         let archived =
             self.positions.iter().find_map(|positions| positions.marks.get(&log)?.archived_from.as_ref());
         let missing = match archived.filter(|from| **from < offset) {
@@ -364,21 +384,26 @@ impl Source {
     /// if a copy has later records, but no chain proves that they continue the known ones.
     fn stretches(&self, log: LogId, choices: Choices) -> Result<Vec<Stretch>> {
         let Some(newest) = self.newest(log) else { return Ok(Vec::new()) };
-        let (mut stretches, mut last) = (Vec::new(), Stretch::new(newest, Offset::ZERO));
+        let mut stretches = Vec::new();
+        let mut last = Stretch::new(newest, Offset::ZERO);
         let counts = |other: &&LogFiles| {
             let are_proven = newest.unproven_from.is_none() && other.unproven_from.is_none();
             other.dir != newest.dir && (are_proven || choices.unproven != Some(Unproven::Omit))
         };
         let others: Vec<_> = self.copies(log).filter(counts).collect();
+
         if others.is_empty() {
             return Ok(vec![last]);
         }
-        let (storage, checkpoint) = (self.storage.as_ref(), checkpoint_end(newest));
+
+        let storage = self.storage.as_ref();
+        let checkpoint = checkpoint_end(newest);
         let proven = checkpoint.map_or(Offset::ZERO, |(end, _)| end);
         let mut known = self.tail(newest, proven)?;
         for other in others {
-            let (tail, one, another) =
-                (self.tail(other, proven)?, last.files.dir.display(), other.dir.display());
+            let tail = self.tail(other, proven)?;
+            let one = last.files.dir.display();
+            let another = other.dir.display();
             match compare(&known, &tail, proven) {
                 Comparison::NothingNew => continue,
                 Comparison::Longer => {}
@@ -389,6 +414,7 @@ impl Source {
                     )));
                 }
             }
+
             let end =
                 known.values().next_back().copied().or(checkpoint).or_else(|| newest.begin(storage, proven));
             let is_shared = |end: &(Offset, Chain)| {
@@ -400,17 +426,20 @@ impl Source {
                      repair them with `tidelog segment repair`, or name only one of their nodes"
                 )));
             };
+
             last.offsets.end = from;
             stretches.push(std::mem::replace(&mut last, Stretch::new(other, from)));
             known.extend(tail);
         }
+
         stretches.push(last);
         Ok(stretches)
     }
 
     /// The valid batches of a copy, from the last one before the offset `proven` on.
     fn tail(&self, files: &LogFiles, proven: Offset) -> Result<Tail> {
-        let (mut tail, wanted) = (Tail::new(), Offset(proven.get().saturating_sub(1))..Offset(u64::MAX));
+        let mut tail = Tail::new();
+        let wanted = Offset(proven.get().saturating_sub(1))..Offset(u64::MAX);
         let mut take = |dumped: Dumped<'_>| {
             if let Dumped::Batch { bytes, chain, .. } = dumped
                 && let Ok(batch) = StoredBatch::parse(bytes, BatchLimits::CAP)
@@ -438,6 +467,7 @@ impl Source {
         if !may_skip {
             return Err(self.refused(format!("log {log}: {why}, or skip it with --skip-damaged")));
         }
+
         let file = self.dirs.first().cloned().unwrap_or_default();
         Ok(Skipped { log: log.to_string(), offsets, file, why: why.to_owned() })
     }
@@ -502,6 +532,7 @@ fn compare(known: &Tail, other: &Tail, proven: Offset) -> Comparison {
     if last_proven.is_some_and(|(one, another)| one != another) {
         return Comparison::NothingNew;
     }
+
     let differing = other.iter().find(|&(base, end)| known.get(base).is_some_and(|found| found != end));
     match differing {
         Some((base, _)) => Comparison::Differs(*base),

@@ -72,6 +72,7 @@ impl Aborted {
             };
             stretch.dump(storage, from, &mut take)?;
         }
+
         for (producer, start) in std::mem::take(&mut found.open) {
             found.ranges.entry(producer).or_default().push((start..Offset(u64::MAX), Fate::Unknown));
         }
@@ -158,6 +159,7 @@ mod tests {
         for batch in &log {
             found.add(batch);
         }
+
         let aborted: Vec<_> = log.iter().map(|batch| found.contains(batch)).collect();
         assert_eq!(aborted, [false, true, false, true, false, false, false]);
         assert_eq!(found.open, BTreeMap::from([(1, Offset(6))]), "the last transaction has no end yet");
@@ -166,7 +168,8 @@ mod tests {
     /// The control batch at offset 1 is damaged. It may have been an abort.
     #[test]
     fn a_commit_does_not_count_for_the_transaction_before_it() {
-        let (producer, end) = (ProducerEpoch { id: ProducerId(1), epoch: 0 }, TransactionEnd::Committed);
+        let producer = ProducerEpoch { id: ProducerId(1), epoch: 0 };
+        let end = TransactionEnd::Committed;
         let commit =
             ControlRecord { producer, end, first: Offset(2), stable: Offset(4) }.to_batch(TimestampMs(1));
         let log = [batch(RECORD, 0, 1), batch(RECORD, 2, 1), batch(commit.bytes(), 3, 1)];
@@ -174,6 +177,7 @@ mod tests {
         for batch in &log {
             found.add(batch);
         }
+
         assert_eq!([found.fate(&log[0]), found.fate(&log[1])], [Fate::Unknown, Fate::Committed]);
         assert!(found.contains(&log[0]));
     }
@@ -181,14 +185,18 @@ mod tests {
     /// Regression: an import omitted the unproven end of a transaction, but took its first records for committed.
     #[test]
     fn a_commit_among_omitted_batches_does_not_count() {
-        let (storage, dir, now) = (SimDisk::new(1).storage(), Path::new("/data"), TimestampMs(1));
+        let storage = SimDisk::new(1).storage();
+        let dir = Path::new("/data");
+        let now = TimestampMs(1);
         let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
         let options = Options { reserve_bytes: 0, ..Options::new(now) };
         let engine = Engine::open_or_format(Arc::clone(&storage), dir, new, options).unwrap();
         let log = LogId { generation: Generation(1), partition: Partition(0) };
         let (log, _) = engine.open_log(log, LogConfig::default()).unwrap();
-        let (producer, end) = (ProducerEpoch { id: ProducerId(1), epoch: 0 }, TransactionEnd::Committed);
+        let producer = ProducerEpoch { id: ProducerId(1), epoch: 0 };
+        let end = TransactionEnd::Committed;
         let records = batch(RECORD, 0, 1);
+
         log.append(&Batch::copied(batch(RECORD, 0, 1)), now).unwrap();
         let commit = ControlRecord { producer, end, first: Offset(0), stable: Offset(9) }.to_batch(now);
         log.append(&commit, now).unwrap();

@@ -121,6 +121,7 @@ pub async fn failback(
     let mut command = Command { client, name, run, progress };
     let mut fenced = Channels::new();
     let mut checked: Option<(Channels, Vec<MirrorCheck>)> = None;
+
     loop {
         let channels = command.list(MirrorWork::PrepareTail(to.clone())).await?;
         for (channel, _) in channels.difference(&fenced) {
@@ -138,6 +139,7 @@ pub async fn failback(
                 Some(_) | None => command.checks(MirrorWork::CheckFailback).await?,
             };
         }
+
         match report.outcome() {
             JobOutcome::Ok => checked = Some((channels, report.checks)),
             JobOutcome::Behind if client.now() < deadline => client.sleep(PASS_PAUSE).await,
@@ -184,11 +186,13 @@ impl Command<'_> {
         channels: &Channels,
         work: &(dyn Fn(LogId) -> MirrorWork + Sync),
     ) -> Result<JobReport> {
-        let (mut topics, mut logs) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut logs = Vec::new();
         for (channel, of_channel) in channels.iter().cloned() {
             logs.extend(of_channel.into_iter().map(|log| (channel.clone(), log)));
             topics.push(channel);
         }
+
         self.progress.start(wide(logs.len()));
         let partitions = each(logs, WIDTH, |(channel, log)| self.of_log(channel, log, work(log))).await?;
         self.progress.finish();
@@ -214,7 +218,8 @@ impl Command<'_> {
 
     /// Asks until the job has a result.
     async fn finish(self, work: MirrorWork, log: Option<(&str, LogId)>) -> Result<JobProgress, RequestError> {
-        let (mut node, mut failures) = (None, 0);
+        let mut node = None;
+        let mut failures = 0;
         loop {
             // A node keeps the error of a job, so each attempt has a number of its own.
             let job =
@@ -225,13 +230,15 @@ impl Command<'_> {
                 (None, Some((channel, log))) => self.client.call_leader(channel, log, request).await,
                 (None, None) => self.client.call(request).await,
             };
+
             match progress {
                 Ok(JobProgress::Running(on)) => node = Some(on),
                 Err(error)
                     if failures + 1 < ATTEMPTS
                         && error.reply.as_ref().is_none_or(|reply| reply.retry != Retry::Never) =>
                 {
-                    (node, failures) = (None, failures + 1);
+                    node = None;
+                    failures = failures + 1;
                     self.client.sleep(Duration::from_secs(1)).await;
                 }
                 done => return done,

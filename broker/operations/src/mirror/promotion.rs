@@ -113,6 +113,7 @@ async fn finish(client: &AdminClient, mut status: MirrorStatus, topics: &[String
         if client.now() >= deadline {
             return Err(OperationError::PromotionUnfinished { channel, others });
         }
+
         client.sleep(FINISH_PAUSE).await;
         let request = typed::mirror_status(Some(status.name.clone()), topics.to_vec(), true);
         // An error would say that nothing was done. A node that lags may not know all the channels.

@@ -58,10 +58,12 @@ struct Pass {
 impl Pass {
     /// What the copy of `saved` lacks besides lost offsets.
     fn shortcomings(&self, saved: &SavedLog) -> Vec<String> {
-        let (Self { reading, compacted_to, copied_end, .. }, mut missing) = (self, Vec::new());
+        let Self { reading, compacted_to, copied_end, .. } = self;
+        let mut missing = Vec::new();
         if let Some(Range { start, end }) = &reading.split {
             missing.push(format!("the records {start}..{end}: their batch reaches beyond --until, and is copied only as a whole"));
         }
+
         let open = saved.recorded.transactions.oldest().filter(|_| saved.ends_at_known);
         if compacted_to > copied_end {
             missing.push(format!("values that newer ones have replaced: the archive has segments that are compacted up to {compacted_to}"));
@@ -96,11 +98,14 @@ impl Copier {
     /// Creates a channel, unless it exists. Returns its partitions, and the settings in which it differs from its
     /// source. An empty channel gets those of the source: a client may have created it.
     pub(super) async fn create(&self, channel: SavedChannel) -> Result<(Vec<Partition>, Vec<String>)> {
-        let (SavedChannel { template, keys, logs, .. }, client) = (channel, &self.client);
+        let SavedChannel { template, keys, logs, .. } = channel;
+        let client = &self.client;
         let template = template.for_cluster(client).await?;
         let Created { generation, is_new } =
             copy::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
-        let (info, mut partitions) = (client.channel(&template.name).await?, Vec::new());
+        let info = client.channel(&template.name).await?;
+        let mut partitions = Vec::new();
+
         for saved in logs {
             let log = LogId { generation, partition: saved.log.partition };
             let target = Target {
@@ -110,6 +115,7 @@ impl Copier {
                 is_restore: true,
                 keys: keys.clone(),
             };
+
             let (begin, _) = saved.begin();
             let found = if is_new { begin..begin } else { existing(&target, &saved).await? };
             partitions.push(Partition {
@@ -121,6 +127,7 @@ impl Copier {
                 is_mirrored: template.is_mirrored,
             });
         }
+
         let is_empty = !partitions.iter().any(Partition::has_records);
         let is_copy = !(self.is_own && partitions.iter().any(|one| one.saved.log == one.target.log));
         let differences =
@@ -137,12 +144,16 @@ impl Copier {
             Ok(pass) if pass.reading.needs_skipped() => Box::pin(self.pass(partition, false)).await?,
             pass => pass?,
         };
-        let (reading, mut missing) = (&pass.reading, pass.losses.clone());
-        let (end, channel, number) =
-            (reading.history.end, target.channel.clone(), target.log.partition.get());
+
+        let reading = &pass.reading;
+        let mut missing = pass.losses.clone();
+        let end = reading.history.end;
+        let channel = target.channel.clone();
+        let number = target.log.partition.get();
         if *resumed_at > end && (self.until.is_some() || saved.ends_at_known) {
             return Err(OperationError::BeyondUntil { channel, partition: number });
         }
+
         let (compared, chain) = target.prove_with(Arc::clone(info), reading.history, Of::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
         let is_empty = *found_start == end && *resumed_at == end;
@@ -151,6 +162,7 @@ impl Copier {
         } else {
             self.client.call_leader(&channel, target.log, typed::trim(target.log, first)).await?.min(end)
         };
+
         // The cluster of the archive may still run, and its retention may have removed segments meanwhile, but
         // none of a backup.
         let now = if missing.is_empty() || saved.ends_at_known {
@@ -162,6 +174,7 @@ impl Copier {
             .as_ref()
             .unwrap_or(&saved.stored)
             .absent(saved.start..reading.wanted_end(saved), reading.present.clone());
+
         if lost.is_empty() {
             missing.clear();
         } else if reading.aborted_at_gaps > 0 {
@@ -177,18 +190,26 @@ impl Copier {
         } else if start > first {
             removed.push(first..start);
         }
+
         if let Some(older) = self.until.and_then(|until| saved.removed_before(until)) {
             removed.insert(0, older);
         }
+
         missing.extend(pass.shortcomings(saved));
         let first_lost = lost.first().map(|lost| lost.start);
         let read = ReadLog { saved, reading, until: self.until, end: pass.copied_end, first_lost };
         missing.extend(read.unknown_records());
+
         let lacking = partition.lost_before_start().into_iter().chain(lost.iter().cloned()).collect();
-        let (from, log, offsets, chain) = (saved.log, target.log, [start, end], chain_text(chain));
-        let (lost, removed, compacted_to) = (Ranges::of(lost), Ranges::of(removed), pass.compacted_to);
-        let (partition, ended) =
-            (number, reading.transactions.has_any().then_some(reading.transactions.ended));
+        let from = saved.log;
+        let log = target.log;
+        let offsets = [start, end];
+        let chain = chain_text(chain);
+        let lost = Ranges::of(lost);
+        let removed = Ranges::of(removed);
+        let compacted_to = pass.compacted_to;
+        let partition = number;
+        let ended = reading.transactions.has_any().then_some(reading.transactions.ended);
         let log = RestoredLog {
             channel,
             partition,
@@ -212,15 +233,18 @@ impl Copier {
     /// partition has already. Then it is unfinished if [`Reading::needs_skipped`].
     async fn pass(&self, partition: &Partition, skips: bool) -> Result<Pass> {
         let Partition { target, saved, resumed_at, .. } = partition;
-        let (reading, zero) = (Reading::new(saved, self.until), Offset::ZERO);
+        let reading = Reading::new(saved, self.until);
+        let zero = Offset::ZERO;
         let mut pass = Pass { reading, losses: Vec::new(), compacted_to: zero, copied_end: zero };
         let backup_end = || saved.recorded.transactions.oldest().unwrap_or_else(|| saved.end());
         let as_of = if saved.ends_at_known { backup_end() } else { Offset(u64::MAX) };
+
         for segment in &saved.segments {
             self.progress.advance(u64::from(skips));
             if !pass.reading.wants_more() {
                 continue;
             }
+
             let manifest = match self.archive.manifest_as_of(segment, as_of).await {
                 Err(loss) if loss.is_loss() => {
                     pass.losses.push(loss.to_string());
@@ -228,6 +252,7 @@ impl Copier {
                 }
                 manifest => manifest?,
             };
+
             if manifest.frames.is_some() && pass.reading.stopped_at.is_none() {
                 pass.compacted_to = pass.compacted_to.max(manifest.compacted_to);
             }
@@ -235,9 +260,11 @@ impl Copier {
                 pass = self.copy_segment(partition, manifest, pass).await?;
             }
         }
+
         if pass.reading.needs_skipped() {
             return Ok(pass);
         }
+
         pass.copied_end = pass.reading.history.end;
         // The transactions of the original log have their coordinators, and those of a mirror its source.
         if !(partition.is_mirrored || self.is_own && saved.log == target.log) {
@@ -258,7 +285,9 @@ impl Copier {
             dir.join(format!("tidelog-restore-{:016x}.seg", next_number.fetch_add(1, Ordering::Relaxed)));
         let lost = salvage(&self.archive, &manifest, storage.as_ref(), &path).await?;
         pass.losses.extend(lost.iter().map(ToString::to_string));
-        let (storage, cluster) = (Arc::clone(storage), self.archive.cluster());
+
+        let storage = Arc::clone(storage);
+        let cluster = self.archive.cluster();
         let read = move |steps| {
             let read = pass.reading.read(storage.as_ref(), cluster, &manifest, &path, &steps);
             storage.remove(&path).map_err(|source| OperationError::NotRemoved { path, source })?;
@@ -276,8 +305,10 @@ async fn existing(target: &Target, saved: &SavedLog) -> Result<Range<Offset>> {
         .call_leader(&target.channel, target.log, typed::offset_at(target.log, OffsetSpec::Earliest))
         .await?;
     let (expected, _) = saved.begin();
+
     if found < expected {
-        let (channel, partition) = (target.channel.clone(), target.log.partition.get());
+        let channel = target.channel.clone();
+        let partition = target.log.partition.get();
         return Err(OperationError::OlderRecords { channel, partition, found, expected });
     }
     Ok(found..target.end().await?)

@@ -121,6 +121,7 @@ impl Source {
                  repeat the command with --lost-at and the time of the loss",
             ),
         };
+
         let gap_ms = time.get().saturating_sub(end.get());
         (gap_ms > REPORTS_LAG_MS_MAX).then(|| {
             format!("any later records and changes: the archive ends {} min before {name}", gap_ms / 60_000)
@@ -143,6 +144,7 @@ impl Source {
         if known.is_overdue() {
             return Some(Doubt::NotArchived(group));
         }
+
         let reported = known.current.map(|current| (current.term, current.index));
         (self.listed_at.get(&group).copied() < reported).then_some(Doubt::LostCheckpoint(group))
     }

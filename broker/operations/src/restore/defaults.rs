@@ -40,11 +40,13 @@ impl<'a> Defaults<'a> {
         if !self.missing.is_empty() {
             self.set_all(copies).await?;
         }
+
         for name in self.older.intersection(copies) {
             let Some(source) = self.catalogue.channel(name) else { continue };
             let template = Template::new(name.clone(), Some(self.catalogue), source.generation);
             template.for_cluster(self.client).await?.inherit_again(self.client).await?;
         }
+
         let missing = self.missing.iter();
         Ok(missing.map(|(prefix, why)| format!("the default settings of `{prefix}*`: {why}")).collect())
     }
@@ -82,25 +84,29 @@ impl<'a> Defaults<'a> {
         existing: Vec<String>,
         copies: &BTreeSet<String>,
     ) -> Result<Option<String>> {
-        let (pattern, set) = (format!("{prefix}*"), as_text(settings));
+        let pattern = format!("{prefix}*");
+        let set = as_text(settings);
         let known = self.client.call(typed::settings(&pattern)).await?;
         let is_set = |(name, value): &(String, String)| {
             known.iter().any(|known| known.is_set && (&known.name, &known.value) == (name, value))
         };
+
         // An earlier attempt has set them, and has created the channels.
         if set.iter().all(is_set) {
             return Ok(None);
         }
+
         let mut obstacle = None;
         for channel in &existing {
-            let (found, is_copy) =
-                (self.client.call(typed::settings(channel)).await?, copies.contains(channel));
+            let found = self.client.call(typed::settings(channel)).await?;
+            let is_copy = copies.contains(channel);
             let changes = |known: &SettingInfo| {
                 !known.is_set
                     && set.iter().any(|(name, value)| *name == known.name && *value != known.value)
                     && (!is_copy || is_removing(&known.name))
                     && !self.is_hidden(prefix, &known.name, channel)
             };
+
             if found.iter().any(changes) {
                 obstacle = Some(channel.clone());
                 // A copy may only wait for the defaults that another channel keeps out.
@@ -109,6 +115,7 @@ impl<'a> Defaults<'a> {
                 }
             }
         }
+
         if obstacle.is_none() {
             configure(self.client, &pattern, &set, &[]).await?;
             self.older.extend(existing);

@@ -60,14 +60,16 @@ impl Found {
 
     fn add_copies(&mut self, catalogue: &Catalogue) {
         for (owner, keys) in catalogue.all_keys() {
-            let (closed, mut copies) = (self.closed(owner), keys.to_vec());
+            let closed = self.closed(owner);
+            let mut copies = keys.to_vec();
             copies.retain(|key| closed.contains(&key.id) && self.is_given(key.master));
             self.wrapped.entry(owner).or_default().extend(copies);
         }
     }
 
     fn open(&self, owner: Generation) -> Result<Option<Arc<SourceKeys>>> {
-        let (closed, mut files) = (self.closed(owner), self.listed.get(&owner).into_iter().flatten());
+        let closed = self.closed(owner);
+        let mut files = self.listed.get(&owner).into_iter().flatten();
         match files.find(|(key, master)| closed.contains(key) && self.is_given(*master)) {
             Some((key, _)) => Err(KeyError::KeyDamaged { key: *key }.into()),
             None => SourceKeys::new(self.of(owner), self.given.as_ref()),
@@ -106,10 +108,13 @@ impl Source {
             store_key_files(client).await;
             found = self.read_keys(&owners, given.as_ref(), is_exact).await?;
         }
+
         if found.lacks_keys() {
             self.search_catalogues(&mut found).await?;
         }
-        let (passwords, has_passwords) = (found.open(PASSWORDS)?, !found.of(PASSWORDS).is_empty());
+
+        let passwords = found.open(PASSWORDS)?;
+        let has_passwords = !found.of(PASSWORDS).is_empty();
         for channel in std::mem::take(channels) {
             match found.open(channel.generation) {
                 Ok(keys) => channels.push(SavedChannel { keys, ..channel }),
@@ -169,6 +174,7 @@ impl Source {
         if has_files {
             all.extend(self.archive.keys(generation).await?);
         }
+
         let mut keys = by_master(&all);
         keys.retain(|key| !is_exact || saved.iter().any(|known| known.id == key.id));
         Ok(keys)

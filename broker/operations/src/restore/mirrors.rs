@@ -48,7 +48,8 @@ pub(super) async fn restore(
     let is_new_cluster = scope.is_all && !scope.is_own;
     let mirrors: Vec<_> = state.catalogue.as_ref().map(Catalogue::mirrors).into_iter().flatten().collect();
     for (name, mirror) in mirrors {
-        let (mut logs, mut links) = (Vec::new(), BTreeMap::new());
+        let mut logs = Vec::new();
+        let mut links = BTreeMap::new();
         for log in &restored.partitions {
             let link = *links
                 .entry(log.from.generation)
@@ -56,6 +57,7 @@ pub(super) async fn restore(
             let is_copy = proven.contains(&log.channel) && !(scope.is_own && log.from == log.log);
             logs.extend(link.filter(|link| is_copy && link.mirror == name).map(|link| (log, link)));
         }
+
         if logs.is_empty() && !is_new_cluster {
             continue;
         }
@@ -65,6 +67,7 @@ pub(super) async fn restore(
                 .push(format!("the promoted mirror `{name}`: nothing watches its source any more"));
             continue;
         }
+
         match restore_one(client, state, request(name, mirror, &logs, is_new_cluster), &logs).await {
             Ok(()) => restored.paused_mirrors.push(name.to_owned()),
             Err(error) if error.refusal().is_some() => {
@@ -83,8 +86,10 @@ fn request(name: &str, mirror: &Mirror, logs: &[(&RestoredLog, &Link)], has_rule
         released.remove(&log.channel);
         channels.insert(log.log.generation, link.topic);
     }
+
     let rules = rules.iter().filter(|_| has_rules).map(|(key, operations)| key.with(operations.clone()));
-    let (channels, released) = (channels.into_iter().collect(), released.into_iter().collect());
+    let channels = channels.into_iter().collect();
+    let released = released.into_iter().collect();
     MirrorRequest::Restore {
         name: name.to_owned(),
         spec,
@@ -114,6 +119,7 @@ async fn restore_one(
             .await?;
         copies.insert(log.from, log.log);
     }
+
     for positions in &state.positions {
         for (name, group) in positions.consumers.groups() {
             let copied = group.offsets.iter().filter(|(_, offset)| offset.is_copied());

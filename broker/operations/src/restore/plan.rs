@@ -113,6 +113,7 @@ impl Source {
         let in_backup: BTreeMap<LogId, &BackupLog> =
             self.backup.iter().flat_map(|backup| &backup.logs).map(|log| (log.log, log)).collect();
         let chosen = choose(&found, wanted)?;
+
         // Then a channel that the catalogue does not know may be the successor of a wanted one.
         let is_outdated = wanted.generation.is_none()
             && self.state.closed_ends.keys().any(|log| chosen.contains(&log.generation));
@@ -125,6 +126,7 @@ impl Source {
                 continue;
             };
             let mut logs = Vec::new();
+
             for partition in (0..channel.partitions).map(Partition) {
                 let log = LogId { generation: *generation, partition };
                 let saved = match in_backup.get(&log) {
@@ -136,6 +138,7 @@ impl Source {
                 }
                 logs.push(saved);
             }
+
             let is_minted = self.state.catalogue.as_ref().is_some_and(|known| known.was_minted(*generation));
             // No list of channels has the audit log.
             let is_gone = existing.is_some_and(|all| !all.contains(generation)) && !is_audit_log(*generation);
@@ -146,9 +149,11 @@ impl Source {
                     channel.is_live || logs.iter().any(|log| log.known.is_some() || log.closed_at.is_some())
                 }
             };
+
             if self.backup.is_none() && !has_end {
                 restored.missing.push(format!("channel `{name}`: the archive does not know where it ended"));
             }
+
             let mut template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
             template.is_mirrored = super::mirrors::link(&self.state, *generation, name).is_some();
             channels.push(SavedChannel { template, generation: *generation, keys: None, logs });
@@ -166,13 +171,16 @@ impl Source {
             channel.is_live |= is_live;
             channel.has_segments |= self.stored.get(&log).is_some_and(|stored| !stored.segments.is_empty());
         };
+
         if let Some(backup) = &self.backup {
             backup.logs.iter().for_each(|log| add(log.log, Some(&log.channel), true));
             return found;
         }
+
         for channel in self.state.channels() {
             channel.logs().for_each(|(log, _)| add(log, Some(&channel.name), true));
         }
+
         let logs = self.stored.keys().chain(self.state.logs.keys()).chain(pieces.keys().map(|(log, ..)| log));
         for log in logs.chain(self.state.closed_ends.keys()) {
             let name = self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation));
@@ -227,23 +235,27 @@ impl Source {
     }
 
     async fn newest(&self, log: LogId, is_live: bool) -> Result<SavedLog> {
-        let (mut stored, extent) =
-            (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
+        let mut stored = self.stored.get(&log).cloned().unwrap_or_default();
+        let extent = self.state.extent(log);
         let closed_at = self.state.closed_ends.get(&log).copied();
         let needed = stored.start().max(extent.unwrap_or_default().start);
         let mut segments = self.state.history(&self.archive, stored.segments.clone(), needed, None).await?;
+
         // A recorded start beyond the end may be that of a discarded history.
         let end = segments.last().map(|last| last.end).max(extent.map(|extent| extent.end)).max(closed_at);
         stored.starts.retain(|start| end.is_none_or(|end| *start <= end));
+
         // No checkpoint has a closed log. A catalogue from before the deletion has only its first offset.
         let start = match extent {
             Some(extent) if closed_at.is_none() => extent.start,
             Some(_) | None => stored.start().max(extent.unwrap_or_default().start),
         };
         let known = extent.filter(|extent| extent.end >= start).map(|Extent { end, chain, .. }| (end, chain));
+
         // Older segments are there only for backups, and have gaps between them.
         segments.retain(|segment| segment.end > start.max(stored.start()));
-        let (recorded, first_ever) = (self.recorded(log), self.first_ever(log));
+        let recorded = self.recorded(log);
+        let first_ever = self.first_ever(log);
         Ok(SavedLog {
             log,
             segments,
@@ -294,6 +306,7 @@ fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result
         let unknown = || OperationError::NotArchived { channel: format!("of generation {generation}") };
         return has_name.then(|| [generation].into()).ok_or_else(unknown);
     }
+
     let one = |name: &String| {
         let named = found.iter().filter(|(generation, channel)| {
             channel.name.as_ref() == Some(name)
@@ -317,7 +330,8 @@ fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result
 
 /// Names the archived records of a log that are not in its chosen history.
 fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &mut Restored) {
-    let (log, place) = (saved.log, format!("channel `{channel}`, partition {}", saved.log.partition));
+    let log = saved.log;
+    let place = format!("channel `{channel}`, partition {}", saved.log.partition);
     let others = saved.stored.segments.iter().filter(|other| {
         other.end > saved.start.max(saved.stored.start()) && saved.segments.binary_search(other).is_err()
     });
@@ -327,6 +341,7 @@ fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &
              divided the same records differently"
         )
     }));
+
     let has_manifest = |base, chain| {
         saved.stored.segments.iter().any(|segment| (segment.base, segment.chain_end) == (base, chain))
     };

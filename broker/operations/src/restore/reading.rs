@@ -59,8 +59,10 @@ type Flow = Result<ControlFlow<()>, String>;
 
 impl Reading {
     pub(super) fn new(saved: &SavedLog, until: Option<Until>) -> Self {
-        let ((end, chain), &SavedLog { known, ends_at_known, .. }) = (saved.begin(), saved);
-        let (history, present) = (History { end, chain }, Vec::new());
+        let (end, chain) = saved.begin();
+        let &SavedLog { known, ends_at_known, .. } = saved;
+        let history = History { end, chain };
+        let present = Vec::new();
         let is_other_history = known.is_some_and(|known| known.0 == end && known.1 != chain);
         Self {
             history,
@@ -90,6 +92,7 @@ impl Reading {
         if !self.transactions.skip_to(segment.end) {
             return false;
         }
+
         self.history = History { end: segment.end, chain: segment.chain_end };
         self.note_present(segment.base..segment.end);
         self.note_appended(segment.end, manifest.appended.last);
@@ -133,6 +136,7 @@ impl Reading {
             len: manifest.len,
             is_misplaced: false,
         };
+
         let files = LogFiles {
             dir: path.parent().unwrap_or(path).to_path_buf(),
             log: Some(manifest.segment.log),
@@ -145,6 +149,7 @@ impl Reading {
             foreign: Vec::new(),
             only: None,
         };
+
         self.read_before = if self.stopped_at.is_some() { self.ahead } else { self.history.end };
         let mut failed = None;
         let mut take = |dumped: Dumped<'_>| {
@@ -170,6 +175,7 @@ impl Reading {
                 if self.stopped_at.is_some() {
                     return Ok(self.look_ahead(offsets, Some(&batch)));
                 }
+
                 self.is_other_history |=
                     self.known.is_some_and(|(end, _)| offsets.start < end && end < offsets.end);
                 let is_late = matches!(self.until, Some(Until::Time(time)) if appended >= time);
@@ -180,6 +186,7 @@ impl Reading {
                         .filter(|split| !is_late && !split.is_empty());
                     return Ok(self.stop(offsets, Some(&batch)));
                 }
+
                 let end = offsets.end;
                 let flow = self.send(offsets, Some(&batch), chain, steps);
                 self.note_appended(end, appended);
@@ -193,6 +200,7 @@ impl Reading {
                 if self.stopped_at.is_some() {
                     return Ok(self.look_ahead(offsets, None));
                 }
+
                 // Compaction joins its gaps, also across the end of a backup.
                 let end = self
                     .known
@@ -256,7 +264,9 @@ impl Reading {
                 offsets.start, self.history.end
             ));
         }
-        let (mut due, has_gap) = (Vec::new(), self.history.end < offsets.start);
+
+        let mut due = Vec::new();
+        let has_gap = self.history.end < offsets.start;
         if has_gap {
             self.is_broken = true;
             if self.needs_skipped() {
@@ -265,9 +275,11 @@ impl Reading {
             due = self.end_transactions(offsets.start);
             self.aborted_at_gaps = self.transactions.ended.aborted;
         }
+
         while self.history.end < offsets.start {
             due.extend(self.history.gap(offsets.start.min(self.history.end.plus(GAP_MAX)), None)?);
         }
+
         self.is_other_history |= self.known.is_some_and(|known| known.0 == offsets.end && known.1 != chain);
         if !(has_gap && self.transactions.has_open()) {
             let chain = Some(chain).filter(|_| !self.is_broken);
@@ -280,6 +292,7 @@ impl Reading {
             }
             self.note_present(offsets);
         }
+
         let is_sent = due.into_iter().all(|step| steps.send(step));
         Ok(if is_sent { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }

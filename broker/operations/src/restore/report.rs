@@ -92,7 +92,8 @@ impl RestoredLog {
     /// Where the cursors and commits of its source go.
     pub(super) fn position(&self) -> (LogId, Copied) {
         let Self { log, offsets: [start, end], compacted_to, .. } = *self;
-        let (channel, lost) = (self.channel.clone(), self.lacking.clone());
+        let channel = self.channel.clone();
+        let lost = self.lacking.clone();
         (self.from, Copied { channel, log, offsets: start..end, lost, compacted_to })
     }
 }
@@ -139,12 +140,15 @@ impl Restored {
     /// or separated a record from its dead letter or its result.
     pub(super) fn finish(&mut self, has_transactions: bool, why_torn: Option<&'static str>) {
         self.partitions.sort_by_key(|log| log.from);
-        let (gaps, others) = (self.gaps(), self.missing.len());
+        let gaps = self.gaps();
+        let others = self.missing.len();
         self.complete = gaps == 0 && others == 0;
+
         let ended = self.partitions.iter().filter_map(|log| log.ended).reduce(|sum, more| Ended {
             committed: sum.committed + more.committed,
             aborted: sum.aborted + more.aborted,
         });
+
         // Users, permissions and quotas are no part of a transaction.
         let lacks_data = gaps > 0 || others > self.access.failed_access.len();
         let may_be_torn = why_torn.or(lacks_data.then_some("the restore is not complete"));
@@ -152,6 +156,7 @@ impl Restored {
         let removed =
             queues.lacks_unfinished.then_some("records that were unfinished are no longer in the archive");
         self.may_lack_dead_letters = may_be_torn.or(removed).filter(|_| queues.has_letters);
+
         let readers = self.positions.cursors + self.positions.consumer_groups + queues.share_groups;
         self.may_lack_results = may_be_torn.filter(|_| readers > 0);
         let ended = ended.or(has_transactions.then(Ended::default));
@@ -173,7 +178,8 @@ impl Restored {
     /// # Errors
     /// [`OperationError::PartlyRestored`]: everything else is restored.
     pub fn check(&self) -> Result<()> {
-        let (gaps, others) = (self.gaps(), self.missing.len());
+        let gaps = self.gaps();
+        let others = self.missing.len();
         if self.complete { Ok(()) } else { Err(OperationError::PartlyRestored { gaps, others }) }
     }
 }

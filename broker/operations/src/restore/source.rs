@@ -53,6 +53,7 @@ impl Source {
             listed_at: BTreeMap::new(),
             read_at: BTreeMap::new(),
         };
+
         match backup {
             Some(name) => source.read_backup(name, &checkpoints, now, restored).await?,
             None => source.read_newest(&checkpoints, restored).await?,
@@ -88,6 +89,7 @@ impl Source {
             };
             points.extend(known.into_iter().flat_map(|backup| backup.checkpoints));
         }
+
         let points = newest(&points, 1);
         self.listed_at = points.iter().map(|(group, term, index)| (*group, (*term, *index))).collect();
         self.read(&points, checkpoints, restored).await?;
@@ -111,15 +113,18 @@ impl Source {
             Err(error) if error.is_loss() => error.to_string(),
             Err(error) => return Err(error.into()),
         };
+
         // A backup gets the checkpoint of the meta group right before its manifest.
         let points = points_of(checkpoints.iter().filter(|stored| stored.backup.as_ref() == Some(name)));
         let points = newest(&points, 2);
         if !has_group(&points, GroupId::META) {
             return Err(OperationError::NoBackup { name: name.to_string() });
         }
+
         restored.missing.push(format!("the proof that backup {name} is complete: {why}"));
         self.read(&points, checkpoints, restored).await?;
         self.read_unknown_groups(&points, checkpoints, restored).await?;
+
         let logs = self.state.backup_logs(&self.archive, &self.stored, &[]).await?;
         self.backup = Some(Backup {
             created: now,
@@ -145,6 +150,7 @@ impl Source {
             let why =
                 found.loss.map_or("the archive lacks its checkpoint".to_owned(), |loss| loss.to_string());
             let what = contents_of(*group);
+
             match found.whole {
                 Some((at, bytes)) => {
                     self.state.add(*group, &bytes)?;

@@ -71,7 +71,10 @@ impl Recorded {
 
 impl Tracker {
     pub(super) fn new(recorded: Recorded, until: Option<Until>) -> Self {
-        let (copy, undecided, to_commit, ended) = Default::default();
+        let copy = Default::default();
+        let undecided = Default::default();
+        let to_commit = Default::default();
+        let ended = Default::default();
         Self { recorded, until, copy, time: None, unknown_below: None, undecided, to_commit, ended }
     }
 
@@ -143,8 +146,10 @@ impl Tracker {
     /// Ends the oldest open transaction at offset `at`. Returns its control batch, or `None` if none is open.
     pub(super) fn end_oldest(&mut self, at: Offset) -> Option<Batch> {
         let (&producer, open) = self.copy.open().iter().min_by_key(|(_, open)| open.first)?;
-        let (copied_first, recorded) = (open.first, self.recorded.transactions.open().get(&producer));
+        let copied_first = open.first;
+        let recorded = self.recorded.transactions.open().get(&producer);
         let was_committed = self.until.is_none() && self.recorded.is_committed(producer, copied_first);
+
         // Compaction may have removed the commit between that transaction and the next one, which is open.
         let next_first = recorded.map(|next| next.first).filter(|first| was_committed && *first < at);
         let is_committed = self.to_commit.contains(&producer) || was_committed && next_first.is_none();
@@ -153,6 +158,7 @@ impl Tracker {
             false => (TransactionEnd::Aborted, &mut self.ended.aborted),
         };
         *count += 1;
+
         let record = ControlRecord {
             first: next_first.unwrap_or(copied_first),
             ..self.copy.ending(producer, end, at)?

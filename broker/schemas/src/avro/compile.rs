@@ -37,19 +37,23 @@ const NEEDED: [&str; 11] = [
 impl Avro {
     pub(crate) fn compile(files: &[Source]) -> Result<Self, String> {
         AnyName::install();
-        let (mut fields, mut definitions) = (Vec::new(), 0);
+        let mut fields = Vec::new();
+        let mut definitions = 0;
         for file in files {
             let mut schema = serde_json::from_str(&file.text).map_err(|error| error.to_string())?;
             prune(&mut schema, 0, &mut definitions)?;
             fields.push(json!({"name": file.name, "type": schema}));
         }
+
         let all = Schema::parse(json!({"type": "record", "name": "(all files)", "fields": fields}));
-        let (mut types, mut last) = (Types::default(), None);
+        let mut types = Types::default();
+        let mut last = None;
         if let Schema::Record(all) = all.map_err(|error| error.to_string())? {
             for file in &all.fields {
                 last = Some(types.add(&file.schema)?);
             }
         }
+
         let (name, root) = last.ok_or("it has no text")?;
         Ok(Self { name, root, named: types.named })
     }
@@ -70,6 +74,7 @@ fn prune(schema: &mut Value, copies: usize, definitions: &mut usize) -> Result<(
             if !matches!(base, Some("int" | "long" | "bytes" | "fixed")) {
                 attributes.remove("logicalType");
             }
+
             attributes.retain(|name, _| NEEDED.contains(&name.as_str()));
             let copies = copies + usize::from(attributes.contains_key("fields"));
             *definitions += copies.max(1);
@@ -95,6 +100,7 @@ impl Types {
         if matches!(schema, Schema::Ref { .. }) {
             return Ok((name, self.convert(schema)?.1));
         }
+
         // A record can contain itself, so it gets its index first.
         let index = self.named.len();
         self.indexes.insert(name.clone(), index);

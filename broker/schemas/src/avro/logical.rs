@@ -32,11 +32,13 @@ impl Time {
     }
 
     fn text(self, number: i64, unit_ns: i64) -> Option<String> {
-        let (ns, second_ns) = (i128::from(number) * i128::from(unit_ns), 1_000_000_000);
+        let ns = i128::from(number) * i128::from(unit_ns);
+        let second_ns = 1_000_000_000;
         let since = SignedDuration::new((ns / second_ns).try_into().ok()?, (ns % second_ns).try_into().ok()?);
         // A `Timestamp` ends before 9999-12-31, which is a common date.
         let time = Offset::UTC.to_datetime(Timestamp::UNIX_EPOCH).checked_add(since).ok()?;
         let digits = usize::try_from(9_u32.saturating_sub(unit_ns.ilog10())).ok()?;
+
         match self {
             Self::Date => Some(time.date().to_string()),
             Self::OfDay => (0..i128::from(DAY_NS)).contains(&ns).then(|| format!("{:.digits$}", time.time())),

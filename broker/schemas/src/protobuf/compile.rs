@@ -43,7 +43,8 @@ const COMMON: [(&str, &str); 5] = [
 
 impl Protobuf {
     pub(crate) fn compile(files: &[Source]) -> Result<Self, String> {
-        let (mut pool, mut pruner) = (DescriptorPool::new(), Pruner { definitions: 0 });
+        let mut pool = DescriptorPool::new();
+        let mut pruner = Pruner { definitions: 0 };
         for source in files.iter().filter(|source| !WELL_KNOWN.contains(&source.name.as_str())) {
             let mut file = parse(&source.name, &source.text)?;
             pruner.file(&mut file)?;
@@ -57,6 +58,7 @@ impl Protobuf {
                     imports.insert(name);
                 }
             }
+
             file.dependency.extend(imports);
             pool.add_file_descriptor_protos(Some(file)).map_err(|error| error.to_string())?;
         }
@@ -78,7 +80,9 @@ fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
 
 /// Replaces each comment with a line break.
 fn without_comments(text: &str) -> String {
-    let (mut kept, mut letters, mut quote) = (String::new(), text.chars(), None);
+    let mut kept = String::new();
+    let mut letters = text.chars();
+    let mut quote = None;
     while let Some(letter) = letters.next() {
         let rest = letters.as_str();
         let after_comment = match (quote, letter, rest.split_at_checked(1)) {
@@ -104,6 +108,7 @@ fn built_in(name: &str) -> Option<FileDescriptorProto> {
     if WELL_KNOWN.contains(&name) {
         return Some(DescriptorPool::global().get_file_by_name(name)?.file_descriptor_proto().clone());
     }
+
     let (_, message) = COMMON.iter().find(|(file, _)| *file == name)?;
     let package = name.rsplit_once('/')?.0.replace('/', ".");
     parse(name, &format!("syntax = 'proto3'; package {package}; message {message}")).ok()
@@ -124,7 +129,8 @@ impl Pruner {
     }
 
     fn file(&mut self, file: &mut FileDescriptorProto) -> Result<(), String> {
-        (file.options, file.source_code_info) = (None, None);
+        file.options = None;
+        file.source_code_info = None;
         (file.service, file.public_dependency, file.weak_dependency) = Default::default();
         let scope_bytes = self.define(0, file.package())?;
         self.fields(scope_bytes, &mut file.extension)?;
@@ -157,7 +163,9 @@ impl Pruner {
         for field in fields {
             self.define(scope_bytes, field.name())?;
             at_most(field.extendee().len(), NAME_BYTES_MAX, "bytes in a name")?;
-            (field.options, field.default_value, field.json_name) = (None, None, field.name.clone());
+            field.options = None;
+            field.default_value = None;
+            field.json_name = field.name.clone();
         }
         Ok(())
     }

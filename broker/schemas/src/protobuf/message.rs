@@ -59,16 +59,19 @@ impl Writer {
         if depth > DEPTH_MAX {
             return Err(TOO_DEEP);
         }
+
         self.reserve(MESSAGE_BYTES)?;
         while !rest.is_empty() {
             let (number, wire_type) = decode_key(rest).map_err(mismatch)?;
             if wire_type == WireType::EndGroup {
                 break;
             }
+
             let field = of.get_field(number);
             // The library visits all fields of a `oneof`, and all extensions. Counting them bounds its time.
             let oneof = field.as_ref().and_then(FieldDescriptor::containing_oneof);
             self.reserve(oneof.map_or(0, |oneof| oneof.fields().len()) + of.extensions().len())?;
+
             let kind = field.map(|field| field.kind());
             let kind = kind.or_else(|| of.get_extension(number).map(|field| field.kind()));
             let kind =
@@ -122,6 +125,7 @@ impl Writer {
         let any: Any = message.transcode_to().map_err(mismatch)?;
         self.json.key("@type")?;
         self.json.value(any.type_url.as_str())?;
+
         let name = any.type_url.rsplit('/').next().unwrap_or_default();
         let Some(of) = message.descriptor().parent_pool().get_message_by_name(name) else {
             return self.json.key("value").and_then(|()| self.json.base64(&any.value));
@@ -198,7 +202,8 @@ type Entries<'a> = Vec<(String, &'a DynamicMessage)>;
 
 /// Also returns the field with the value of an entry. If a key repeats, the entries stay a list, which hides none.
 fn as_map<'a>(field: &FieldDescriptor, value: &'a Value) -> Option<(FieldDescriptor, Entries<'a>)> {
-    let (of, mut keys) = (map_entry(field)?.get_field(2)?, BTreeSet::new());
+    let of = map_entry(field)?.get_field(2)?;
+    let mut keys = BTreeSet::new();
     let entries = value.as_list()?.iter().map(|entry| {
         let entry = entry.as_message()?;
         let key = match entry.get_field_by_number(1)?.into_owned().into_map_key()? {

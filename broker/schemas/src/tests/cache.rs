@@ -30,6 +30,7 @@ fn a_registry_that_is_down_costs_one_timeout_and_known_schemas_stay_in_use() {
     reader.registry().latency = Duration::ZERO;
     reader.registry().now += FAILURE_AGE_MAX;
     assert_eq!(reader.show(&[0]), "false");
+
     reader.registry().answers.clear();
     reader.registry().now += SCHEMA_AGE_MAX;
     reader.refuses(&[0], "E1701", "no schema 1");
@@ -37,11 +38,13 @@ fn a_registry_that_is_down_costs_one_timeout_and_known_schemas_stay_in_use() {
 
 #[test]
 fn random_ids_cost_few_requests_and_harm_no_other_reader() {
-    let (reader, page) = (Reader::of("AVRO", INT), &mut Lookups::default());
+    let reader = Reader::of("AVRO", INT);
+    let page = &mut Lookups::default();
     for id in (100..1000).flat_map(|id| [id, id]) {
         let code = if id < 100 + FAILED_LOOKUPS_MAX { "E1701" } else { "E1707" };
         assert!(reader.show_in(page, id, &[]).starts_with(code));
     }
+
     assert_eq!(reader.registry().requests, FAILED_LOOKUPS_MAX);
     assert_eq!(reader.show(&[2]), "1");
     assert_eq!(reader.show_in(page, 1, &[2]), "1");
@@ -72,7 +75,8 @@ fn a_refusal_is_no_unknown_id_and_concerns_one_schema() {
 fn schemas_and_their_cache_have_a_limited_size() {
     let largest = INT.to_owned() + &" ".repeat(SCHEMA_BYTES_MAX - INT.len());
     Reader::of("AVRO", &format!("{largest} ")).refuses(&[0], "E1703", "bytes");
-    let (reader, count) = (Reader::of("AVRO", INT), CACHE_BYTES_MAX / SCHEMA_BYTES_MAX + 1);
+    let reader = Reader::of("AVRO", INT);
+    let count = CACHE_BYTES_MAX / SCHEMA_BYTES_MAX + 1;
     for id in (1..=count).chain([2, 1]) {
         reader.serve(&format!("/schemas/ids/{id}"), &json!({"schema": largest}));
         assert_eq!(reader.show_in(&mut Lookups::default(), id, &[0]), "0");
@@ -106,6 +110,7 @@ fn references_are_fetched_once_and_are_limited_in_number_and_time() {
         "E1703",
         "two versions",
     );
+
     let slow = chain(10);
     slow.registry().latency = LOOKUP_TIME_MAX / 4;
     slow.refuses(&[0], "E1702", "timed out");

@@ -13,6 +13,7 @@ fn a_mismatch_names_its_place_and_its_rule() {
             "parts": {"items": {"$ref": "#"}},
         },
     });
+
     let reader = Reader::of("JSON", &schema.to_string());
     let valid = r#"{"id":1.0,"state":2.0,"parts":[{"id":9,"state":null},{"id":2,"state":true}]}"#;
     assert_eq!(reader.show(valid.as_bytes()), valid);

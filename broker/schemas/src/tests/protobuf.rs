@@ -25,6 +25,7 @@ fn an_index_that_writers_use_for_two_types_is_never_guessed() {
            message Debit { int32 debit = 1; bool urgent = 2; }
          }",
     );
+
     assert_eq!(reader.show(&[4, 0, 0, 8, 5]), r#"{"credit":5}"#);
     assert_eq!(reader.show(&[4, 0, 4, 8, 5]), r#"{"debit":5}"#);
     reader.refuses(&[4, 0, 2, 8, 5], "E1706", "both Order.Credit and Order.Debit");

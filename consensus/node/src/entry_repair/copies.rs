@@ -75,12 +75,14 @@ impl SentEntry {
             EntryType::EntryConfChange => Kind::ConfChange,
             EntryType::EntryConfChangeV2 => Kind::ConfChangeV2,
         };
-        let (context, data) = (Opaque(entry.context.clone()), Opaque(entry.data.clone()));
+        let context = Opaque(entry.context.clone());
+        let data = Opaque(entry.data.clone());
         Self { index: RaftIndex(entry.index), term: Term(entry.term), kind, context, data }
     }
 
     pub(super) fn to_entry(&self) -> Entry {
-        let (context, data) = (self.context.0.clone(), self.data.0.clone());
+        let context = self.context.0.clone();
+        let data = self.data.0.clone();
         let mut entry =
             Entry { index: self.index.get(), term: self.term.get(), context, data, ..Entry::default() };
         entry.set_entry_type(match self.kind {
@@ -109,7 +111,8 @@ impl CopyRequest {
     ) -> Result<Copies, RaftLogError> {
         let whole = status.filter(|status| status.halted.is_none() || awaits_repair(status));
         let committed = whole.and_then(|status| committed(raft_log, status));
-        let (mut entries, mut bytes) = (Vec::new(), 0_usize);
+        let mut entries = Vec::new();
+        let mut bytes = 0_usize;
         for (index, reference) in &self.wanted {
             let Some(entry) = self.find(engine, raft_log, *index, reference.as_ref())? else { continue };
             bytes = bytes.saturating_add(entry.context.len()).saturating_add(entry.data.len());
@@ -118,6 +121,7 @@ impl CopyRequest {
             }
             entries.push(SentEntry::of(&entry));
         }
+
         let is_same_replica =
             raft_log.replica(self.group).ok().flatten() == whole.map(|status| status.replica);
         let (commit, newest) = committed.filter(|_| is_same_replica).unwrap_or_default();
@@ -147,6 +151,7 @@ fn committed(raft_log: &dyn RaftLog, status: &GroupStatus) -> Option<(RaftIndex,
     if raft_log.replica(group).ok()? != Some(status.replica) {
         return None;
     }
+
     let commit = raft_log.commit_index(group).ok()??;
     let entries = raft_log.stored_entries(group, commit, next(commit), 0).unwrap_or_default();
     let stored = entries.first().map(|entry| EntryId { index: commit, term: Term(entry.term) });

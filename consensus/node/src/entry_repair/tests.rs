@@ -37,6 +37,7 @@ fn files(terms: &[u64], commit: u64, damaged: &[u64]) -> Files {
     let storage = SimDisk::new(1).storage();
     let identity = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
     Engine::format(&storage, Path::new("/data"), identity).unwrap();
+
     let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(0)) };
     let engine = Engine::open(Arc::clone(&storage), Path::new("/data"), options).unwrap();
     let raft_log =
@@ -45,6 +46,7 @@ fn files(terms: &[u64], commit: u64, damaged: &[u64]) -> Files {
     let hard_state =
         Some(HardState { term: *terms.last().unwrap(), vote: 2, commit, ..HardState::default() });
     let write = GroupWrite { replica: Some(REPLICA), entries, hard_state, ..GroupWrite::new(GROUP) };
+
     raft_log.write(&[write], true).unwrap();
     let marks: Vec<u8> = damaged.iter().flat_map(|index| index.to_le_bytes()).collect();
     let file = storage.open(Path::new("/data/raft/entries-1-1"), OpenMode::CreateNew).unwrap();
@@ -70,7 +72,8 @@ impl Files {
 
     /// Repairs the log from `other`, and returns its terms. `None` if an entry stays missing.
     fn repair_from(&self, other: &Self, status: &GroupStatus) -> Option<Vec<u64>> {
-        let (mut damaged, before) = (self.damaged().unwrap(), self.start().log.hard_state);
+        let mut damaged = self.damaged().unwrap();
+        let before = self.start().log.hard_state;
         while let Some(request) = damaged.request() {
             let request = CopyRequest::from_bytes(&request.to_bytes()).unwrap();
             let answer = request.answer(&other.engine, &other.raft_log, Some(status)).unwrap();
@@ -78,6 +81,7 @@ impl Files {
                 return None;
             }
         }
+
         self.raft_log.write(&[damaged.repaired(&self.raft_log).unwrap()], true).unwrap();
         let start = self.start();
         assert_eq!((vouch(&start), &start.log.hard_state), (Ok(()), &before));
@@ -94,6 +98,7 @@ fn a_copy_counts_only_if_it_is_provably_the_damaged_entry() {
     // The term of a later entry, or the only possible one at the end. The other log may be shorter, or damaged.
     assert_eq!(repaired(files(&[2, 3, 3], 1, &[3]), files(&[2, 3], 1, &[2])), Some(vec![2, 3, 3]));
     assert_eq!(repaired(files(&[2, 2], 1, &[3]), files(&[2, 2, 2], 1, &[])), Some(vec![2, 2]));
+
     // Entry 3 may have had term 2 or 3, unless it is committed on both replicas.
     assert_eq!(repaired(files(&[2, 3, 3], 1, &[3]), files(&[2, 2], 1, &[])), None);
     assert_eq!(repaired(files(&[2, 3, 3], 3, &[3]), files(&[2, 2], 2, &[])), None);
@@ -112,6 +117,7 @@ fn entries_are_discarded_only_if_a_commit_excludes_them() {
     assert_eq!(repaired(own(), files(&[2, 2, 3, 3], 5, &[])), Some(vec![2, 2]));
     assert_eq!(repaired(own(), files(&[2, 3], 3, &[])), Some(vec![2, 2]));
     assert_eq!(repaired(files(&[2, 2], 1, &[2]), files(&[3], 2, &[])), Some(vec![]));
+
     // The damaged entry may be committed, although the other replica cannot read it either.
     assert_eq!(repaired(own(), files(&[2, 2, 2, 3], 5, &[4])), None);
     // The next start would take the shorter log for a loss.
@@ -130,7 +136,8 @@ fn a_replica_that_has_lost_state_supplies_entries_but_proves_no_commit() {
 
 #[test]
 fn more_damaged_entries_than_one_request_holds_are_repaired() {
-    let (terms, damaged) = (vec![2; 2 * WANTED_MAX], (3..400).collect::<Vec<_>>());
+    let terms = vec![2; 2 * WANTED_MAX];
+    let damaged = (3..400).collect::<Vec<_>>();
     assert_eq!(files(&terms, 1, &damaged).repair_from(&files(&terms, 1, &[]), &running()), Some(terms));
 }
 
@@ -141,6 +148,7 @@ fn a_replica_that_has_given_up_or_lost_more_is_not_repaired() {
     assert!(awaits_repair(&status) && !status.halted.unwrap().lost_state());
     own.raft_log.write(&[own.damaged().unwrap().given_up()], true).unwrap();
     assert!(own.damaged().is_none() && vouch(&own.start()).is_err_and(|reason| reason.lost_state()));
+
     // Its replacement may be under way, so it does not help if an operator restores the entry.
     let restored = GroupWrite { entries: vec![entry(3, 2), entry(4, 2)], ..GroupWrite::new(GROUP) };
     own.raft_log.write(&[restored], true).unwrap();

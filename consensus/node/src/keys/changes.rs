@@ -63,17 +63,19 @@ impl Keyring<'_> {
     /// The report of this node.
     #[must_use]
     pub fn report(self) -> KeyReport {
-        let (is_confirmed, catalogue) =
-            (self.node.confirmation() != Confirmation::Missing, self.node.catalogue());
+        let is_confirmed = self.node.confirmation() != Confirmation::Missing;
+        let catalogue = self.node.catalogue();
         let in_use = catalogue.needed_master_keys();
         let state = self.state();
         let mut needed = &in_use | &state.of_checkpoints;
+
         // Only an unsafe recovery leaves files of a generation without a name, and no start needs these.
         let owners = state
             .files
             .keys()
             .filter(|owner| !catalogue.was_minted(**owner) || catalogue.name_of(**owner).is_some());
         needed.extend(owners.flat_map(|owner| state.in_files(*owner)).map(|key| key.master));
+
         let given = state.masters.ids().into_iter().collect();
         KeyReport { given, needed, in_use: is_confirmed.then_some(in_use), completed: state.completed }
     }
@@ -106,6 +108,7 @@ impl Keyring<'_> {
         if let Some(&master) = needed.intersection(&given).find(|master| !masters.contains(**master)) {
             return Err(KeysError::NodeNeedsKey { node: self.node.identity().node, master });
         }
+
         let mut state = self.state();
         state.masters = masters;
         state.opened.clear();
@@ -230,13 +233,16 @@ impl Keyring<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        let (catalogue, masters) = (self.confirmed(within).await?, self.master_keys());
+
+        let catalogue = self.confirmed(within).await?;
+        let masters = self.master_keys();
         if !self.is_encrypted() {
             return Err(KeyRefusal::NotEnabled.into());
         }
         if generation != PASSWORDS && catalogue.channel_of(generation).is_none() {
             return Err(Refusal::UnknownGeneration { generation }.into());
         }
+
         let opened = masters.open_all(keys)?;
         let with_key = || Some(self.node.catalogue()).filter(|known| known.current_key(generation).is_some());
         let catalogue = self.wait(generation, within, with_key).await?;
@@ -247,12 +253,14 @@ impl Keyring<'_> {
         for key in opened.iter().filter(|key| lacks(&catalogue, key.id())) {
             new.push((generation, masters.wrap(key, master)?));
         }
+
         if new.is_empty() {
             return Ok(());
         }
         if new.len() + catalogue.keys_of(generation).len() > items(ADOPTED_KEYS_MAX) {
             return Err(KeyRefusal::Full { max: ADOPTED_KEYS_MAX }.into());
         }
+
         self.commit(MetaCommand::ChangeKeys(KeyChange::Wrap(new)), within).await?;
         // A rotation in between makes apply skip them.
         let catalogue = self.confirmed(within).await?;

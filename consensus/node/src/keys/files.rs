@@ -126,6 +126,7 @@ pub fn check(storage: &dyn Storage, dir: &Path, given: &MasterKeys) -> Result<()
             }
         }
     }
+
     let needed: BTreeSet<_> = keys.values().flat_map(|keys| missing(keys.iter(), given)).collect();
     if needed.is_empty() {
         return Ok(());

@@ -84,16 +84,20 @@ pub struct AppendKey {
 impl KeyStore {
     /// Reads the key files. Blocks its thread.
     pub(crate) fn load(config: &NodeConfig) -> Self {
-        let (storage, dir, encryption) = (config.storage.as_ref(), &config.data_dir, &config.encryption);
+        let storage = config.storage.as_ref();
+        let dir = &config.data_dir;
+        let encryption = &config.encryption;
         let mut state = State { masters: encryption.master_keys.clone(), ..State::default() };
         for (generation, found) in files::read_all(storage, dir) {
             state.files.insert(generation, Files { found, synced: Vec::new() });
         }
+
         if !state.masters.is_empty() {
             state
                 .of_checkpoints
                 .extend(files::catalogues(storage, dir).values().flat_map(Catalogue::needed_master_keys));
         }
+
         let is_demanded = AtomicBool::new(encryption.required || !state.files.is_empty());
         Self { entropy: Arc::clone(&encryption.entropy), is_demanded, state: Mutex::new(state) }
     }
@@ -130,6 +134,7 @@ impl State {
                     all.extend(self.masters.open(wrapped).ok());
                 }
             }
+
             let is_first = |key: &&ChannelKey| known.first().is_some_and(|first| first.id == key.id());
             let first = all.iter().filter(is_first).cloned().collect();
             self.opened
@@ -174,7 +179,8 @@ impl<'a> Keyring<'a> {
     /// # Errors
     /// [`KeysError::NotReady`]: the batch must not be proposed now.
     pub fn append_key(self, log: LogId) -> Result<Option<AppendKey>, KeysError> {
-        let (generation, marked) = (log.generation, self.node.readers().log_key(log).map(|mark| mark.key));
+        let generation = log.generation;
+        let marked = self.node.readers().log_key(log).map(|mark| mark.key);
         let catalogue = self.node.catalogue();
         let may_be_plain =
             marked.is_none() && !self.store.is_demanded() && catalogue.allows_plain(generation);
@@ -182,11 +188,13 @@ impl<'a> Keyring<'a> {
         if may_be_plain && current.is_none() || seeded!(PlainAfterEnable) {
             return Ok(None);
         }
+
         // The mark takes all earlier records for plain. So the first record of a new log waits for it.
         let is_empty = || self.node.reader(log).is_some_and(|reader| reader.start() == reader.end());
         if !may_be_plain && marked.is_none() && is_empty() {
             return Err(KeysError::NotReady { generation });
         }
+
         let is_known = |id| catalogue.keys_of(generation).iter().rev().any(|key| key.id == id);
         let mut state = self.state();
         let durable = current.into_iter().chain(marked).find(|key| state.is_durable(generation, *key));
@@ -276,10 +284,12 @@ impl<'a> Keyring<'a> {
         if !is_current || catalogue.channel_of(generation).is_none() {
             return Err(KeysError::NotReady { generation });
         }
+
         let mut state = self.state();
         if state.unknown.len() < UNKNOWN_MAX {
             state.unknown.insert((generation, key));
         }
+
         let wrapped = catalogue.keys_of(generation).iter().find(|known| known.id == key);
         Err(wrapped.and_then(|wrapped| state.masters.open(wrapped).err()).unwrap_or(unknown).into())
     }
@@ -333,6 +343,7 @@ impl<'a> Keyring<'a> {
             self.keys(PASSWORDS).get(id).ok().cloned()
         };
         let key = if self.is_encrypted() { Some(self.wait(PASSWORDS, within, current).await?) } else { None };
+
         for (keys, bytes) in
             passwords.into_iter().zip([32, 64]).filter_map(|(keys, bytes)| Some((keys?, bytes)))
         {

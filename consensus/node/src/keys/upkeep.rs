@@ -82,11 +82,14 @@ impl FileWork {
 
 impl Upkeep {
     async fn run(mut self) {
-        let (mut watched, executor) = (self.node.watch_catalogue(), self.node.executor());
+        let mut watched = self.node.watch_catalogue();
+        let executor = self.node.executor();
         let is_demanded = self.node.keyring().store.is_demanded();
         // The sender exists as long as the node.
         drop(watched.wait_for(|catalogue| is_demanded || catalogue.master_key().is_some()).await);
-        let (mut pause, mut told) = (PAUSE.0, Vec::new());
+
+        let mut pause = PAUSE.0;
+        let mut told = Vec::new();
         loop {
             let seen = self.node.catalogue();
             let is_done = Box::pin(self.run_pass(&seen)).await;
@@ -97,6 +100,7 @@ impl Upkeep {
                     KeyError::MasterKeyMissing { needed, given: self.node.keyring().master_keys().ids() }
                 );
             }
+
             let differs = |now: &Arc<Catalogue>| !now.shares_keys(&seen) || !now.shares_channels(&seen);
             let changed = async { drop(watched.wait_for(differs).await) };
             let has_changed = executor.timeout(if is_done { IDLE } else { pause }, changed).await.is_ok();
@@ -112,10 +116,12 @@ impl Upkeep {
         if !self.node.is_registered(catalogue) || !self.restore_master(catalogue).await {
             return false;
         }
+
         let has_keys = self.restore_keys(catalogue).await;
         if self.leads(GroupId::META) {
             self.renew(catalogue).await;
         }
+
         let has_marks = self.mark_logs(catalogue).await;
         let is_tidy = self.remove_files(catalogue).await;
         let is_complete = has_files && has_keys && is_tidy && self.complete(catalogue).await;
@@ -145,6 +151,7 @@ impl Upkeep {
             });
             let Ok(done) = done.await else { return false };
             let mut state = self.node.keyring().state();
+
             for ((generation, work), found) in piece.iter().zip(done) {
                 match found {
                     Ok(found) if found.names.is_empty() && matches!(work, FileWork::Remove(_)) => {
@@ -161,16 +168,19 @@ impl Upkeep {
                 }
             }
         }
+
         note_attempt(TASK, what, failure.as_ref());
         failure.is_none()
     }
 
     /// Reads some files again, so that the next step finds those that are damaged or gone.
     async fn verify_files(&mut self) {
-        let (now, (last, next)) = (self.node.clock().now(), self.verified);
+        let now = self.node.clock().now();
+        let (last, next) = self.verified;
         if now.saturating_sub(last) < IDLE {
             return;
         }
+
         let work: Vec<_> = {
             let state = self.node.keyring().state();
             state
@@ -205,6 +215,7 @@ impl Upkeep {
             |owner: Generation| catalogue.channel_of(owner).is_none() && catalogue.name_of(owner).is_some();
         let mut state = self.node.keyring().state();
         state.opened.retain(|owner, _| !is_deleted(*owner));
+
         let mut work = Vec::new();
         for (owner, files) in &state.files {
             let known = catalogue.keys_of(*owner);
@@ -214,6 +225,7 @@ impl Upkeep {
                 };
                 known.iter().any(replaces) && has_all(files, known)
             };
+
             let is_gone = is_deleted(*owner);
             if is_gone || files.found.names.len() > known.len() {
                 let names =
@@ -229,6 +241,7 @@ impl Upkeep {
         if self.needless(catalogue).is_empty() {
             return true;
         }
+
         let Ok(confirmed) = self.node.keyring().confirmed(ANSWER_MAX).await else { return false };
         self.on_files("removing key files", self.needless(&confirmed)).await
             && self.needless(catalogue).is_empty()
@@ -236,7 +249,8 @@ impl Upkeep {
 
     /// Enables encryption if the configuration asks for it. Repeats an enabling or a rotation that a recovery has lost.
     async fn restore_master(&mut self, catalogue: &Catalogue) -> bool {
-        let (keyring, revision) = (self.node.keyring(), catalogue.key_revision());
+        let keyring = self.node.keyring();
+        let revision = catalogue.key_revision();
         let masters = keyring.master_keys();
         let lost = files::newer_than(catalogue, keyring.state().in_files(PASSWORDS)).map(|key| key.master);
         let lost = lost.filter(|master| masters.contains(*master) && !catalogue.is_master_retired(*master));
@@ -246,9 +260,11 @@ impl Upkeep {
             lost.filter(|_| !self.has_restored)
         };
         let Some(master) = master else { return revision > 0 };
+
         if revision == 0 && !self.may_enable(catalogue, master).await {
             return false;
         }
+
         let command =
             MetaCommand::ChangeKeys(KeyChange::Use { master, revision }).caused_by(self.node.cause(None));
         let result = keyring.commit(command, Duration::ZERO).await;
@@ -264,6 +280,7 @@ impl Upkeep {
         if has_files || catalogue.channels_of_clients().next().is_none() {
             return true;
         }
+
         let reports = keyring.reports(ANSWER_MAX).await;
         if keyring.store.is_demanded() {
             let has_records = |log| self.node.reader(log).is_some_and(|reader| reader.start() < reader.end());
@@ -272,6 +289,7 @@ impl Upkeep {
             if !runs_plain {
                 return true;
             }
+
             // Only a catalogue that is newer than those records proves that they are plain.
             if !keyring.confirmed(ANSWER_MAX).await.is_ok_and(|confirmed| confirmed.key_revision() == 0) {
                 return false;
@@ -279,6 +297,7 @@ impl Upkeep {
             tracing::warn!("new records stay plain until all members have master key {master}");
             keyring.store.follow_catalogue();
         }
+
         let command = Command::Meta(MetaCommand::ChangeKeys(KeyChange::Use { master, revision: 0 }));
         let checked = match refuse_new(&command, || self.node.catalogue()) {
             Some(refusal) => Err(refusal.into()),
@@ -307,6 +326,7 @@ impl Upkeep {
         if lost.is_empty() {
             return true;
         }
+
         self.propose(KeyChange::Wrap(lost)).await;
         false
     }
@@ -321,11 +341,15 @@ impl Upkeep {
 
     /// A key that this node cannot open stays as it is, and holds up no other one.
     fn renewals(&self, catalogue: &Catalogue) -> Result<Vec<KeyChange>, KeyError> {
-        let (keyring, revision) = (self.node.keyring(), catalogue.key_revision());
+        let keyring = self.node.keyring();
+        let revision = catalogue.key_revision();
         let (Some(master), masters) = (catalogue.master_key(), keyring.master_keys()) else {
             return Ok(Vec::new());
         };
-        let (mut fresh, mut wrapped, mut users) = (Vec::new(), Vec::new(), Vec::new());
+        let mut fresh = Vec::new();
+        let mut wrapped = Vec::new();
+        let mut users = Vec::new();
+
         for owner in catalogue.key_owners().filter(|owner| catalogue.lacks_fresh_key(*owner)).take(ITEMS_MAX)
         {
             let last = catalogue
@@ -337,6 +361,7 @@ impl Upkeep {
             let number = last.map_or(0, |last| last.saturating_add(1));
             fresh.push((owner, masters.new_key(master, number, keyring.entropy().as_ref())?));
         }
+
         let all = catalogue.all_keys().flat_map(|(owner, keys)| keys.iter().map(move |key| (owner, key)));
         let old = all.filter(|(_, key)| key.master != master);
         let opened = old.filter_map(|(owner, key)| {
@@ -345,6 +370,7 @@ impl Upkeep {
         for (owner, key) in opened.take(ITEMS_MAX) {
             wrapped.push((owner, masters.wrap(&key, master)?));
         }
+
         let of_passwords = keyring.keys_in(catalogue, PASSWORDS);
         if let Some(key) = catalogue.current_key(PASSWORDS).and_then(|id| of_passwords.get(id).ok()) {
             for (name, keys) in catalogue.plain_users().take(ITEMS_MAX) {
@@ -356,6 +382,7 @@ impl Upkeep {
                 users.push((name.to_owned(), keys));
             }
         }
+
         let changes = [
             (!fresh.is_empty()).then_some(KeyChange::Add { revision, keys: fresh }),
             (!wrapped.is_empty()).then_some(KeyChange::Wrap(wrapped)),
@@ -365,9 +392,13 @@ impl Upkeep {
     }
 
     async fn mark_logs(&self, catalogue: &Catalogue) -> bool {
-        let (keyring, readers) = (self.node.keyring(), self.node.readers());
+        let keyring = self.node.keyring();
+        let readers = self.node.readers();
         let led: Vec<GroupId> = self.node.groups().into_iter().filter(|group| self.leads(*group)).collect();
-        let (mut behind, mut reports, mut is_doubtful) = (Vec::new(), Vec::new(), false);
+        let mut behind = Vec::new();
+        let mut reports = Vec::new();
+        let mut is_doubtful = false;
+
         for channel in catalogue.channels().filter(|channel| channel.is_live()) {
             let Some(key) = catalogue.current_key(channel.generation) else { continue };
             for (log, group) in channel.logs().filter(|(_, group)| led.contains(group)) {
@@ -384,12 +415,14 @@ impl Upkeep {
                 }
             }
         }
+
         let is_done = behind.is_empty() && reports.is_empty();
         if is_doubtful {
             // The key of the log may be the newer one.
             let Ok(confirmed) = keyring.confirmed(ANSWER_MAX).await else { return false };
             behind.retain(|(_, log, key, _)| confirmed.current_key(log.generation) == Some(*key));
         }
+
         let mut proposed = Vec::new();
         for (group, log, key, replaces) in behind {
             let command = Command::Log { log, command: LogCommand::UseKey { key, replaces } };
@@ -399,11 +432,13 @@ impl Upkeep {
                 self.node.submit_all(&mut Admission::default(), None, group, vec![command]),
             ));
         }
+
         let deadline = self.node.clock().now().saturating_add(ANSWER_MAX);
         for (log, key, proposal) in proposed {
             proposal.outcomes(deadline.saturating_sub(self.node.clock().now())).await;
             reports.extend(readers.log_key(log).filter(|mark| mark.key == key).map(|mark| (log, mark)));
         }
+
         if !reports.is_empty() {
             self.propose(KeyChange::Report(reports)).await;
         }
@@ -412,13 +447,15 @@ impl Upkeep {
 
     /// Completes the revision on this node, once each kept checkpoint has all of it.
     async fn complete(&self, catalogue: &Catalogue) -> bool {
-        let (keyring, revision) = (self.node.keyring(), catalogue.key_revision());
+        let keyring = self.node.keyring();
+        let revision = catalogue.key_revision();
         if keyring.state().completed >= revision {
             return true;
         }
         if !catalogue.keys_pending().is_empty() {
             return false;
         }
+
         let kept =
             self.node.with_files(|engine, _| files::catalogues(engine.storage().as_ref(), engine.dir()));
         let Ok(kept) = kept.await else { return false };
@@ -429,6 +466,7 @@ impl Upkeep {
             keyring.state().completed = revision;
             return true;
         }
+
         if kept.contains_key(&self.node.applied(GroupId::META)) {
             // Only a checkpoint of a later entry displaces the older one.
             self.propose(KeyChange::Report(Vec::new())).await;

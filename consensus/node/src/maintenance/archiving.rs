@@ -164,12 +164,14 @@ impl Archiving {
         let listed = self.scheduler.led_logs();
         self.details.retain(|segment, _| listed.contains(segment.log));
         self.archived.retain(|log| listed.contains(log));
+
         let led = starting_after(self.served, &listed.logs);
         self.failures.forget_old(self.node.clock().now());
         if !self.is_checked {
             self.archive.check().await?;
             self.is_checked = true;
         }
+
         mount_point::tell_cluster(&self.node, &self.config).await;
         self.list_again().await?;
         let mut due = Vec::new();
@@ -180,6 +182,7 @@ impl Archiving {
                 break;
             }
         }
+
         self.upload(&due).await?;
         self.remove_some(&listed.logs).await?;
         // The uploads may have taken long, so other nodes may lead by now.
@@ -192,6 +195,7 @@ impl Archiving {
                 }
             }
         }
+
         Box::pin(self.sweep(&listed)).await?;
         if self.may_try(Part::Drill) {
             let drilled = self.drill_if_due(&led).await;
@@ -204,7 +208,8 @@ impl Archiving {
     }
 
     fn show_failure(&self, error: &ReplicaError) {
-        let (now, error) = (self.node.moment(), one_line(&error.to_string(), EVENT_TEXT_BYTES_MAX));
+        let now = self.node.moment();
+        let error = one_line(&error.to_string(), EVENT_TEXT_BYTES_MAX);
         self.node.archive_state(|state| {
             state.failing = Some((state.failing.as_ref().map_or(now, |(since, _)| *since), error));
         });
@@ -234,6 +239,7 @@ impl Archiving {
         if matches!(part, Part::Upload(_) | Part::Checkpoint(_)) {
             self.show_failure(&error);
         }
+
         let pause = self.failures.rest(part, self.node.clock().now());
         self.node.metrics().archive_failures.inc();
         tracing::warn!(?part, %error, ?pause, "cannot archive this part now; the others continue");
@@ -270,8 +276,8 @@ impl Archiving {
         for log in self.archived.next_to_list(now, CHECK_EVERY, LISTINGS_MAX) {
             self.swept.remove(&log);
             let listed = async {
-                let (stored, pieces) =
-                    (self.archive.stored_log(log).await?, self.archive.piece_bytes(Some(log)).await?);
+                let stored = self.archive.stored_log(log).await?;
+                let pieces = self.archive.piece_bytes(Some(log)).await?;
                 self.archived.compare(log, stored, &pieces);
                 Ok(())
             };
@@ -295,6 +301,7 @@ impl Archiving {
         if let Some(linked) = history_without_overlap(&below, log_start, (local, chain)) {
             return Ok(Some(linked));
         }
+
         let mut history = self.archive.history_before(below, log_start, reader, (local, chain)).await?;
         let first = complete_from(&history, local);
         history.retain(|segment| segment.base >= first);
@@ -310,6 +317,7 @@ impl Archiving {
         if sealed.is_empty() {
             return Ok(Vec::new());
         }
+
         self.learn(led).await?;
         let damage = reader.file_damage();
         let ends = sealed.iter().skip(1).copied().chain([Offset(u64::MAX)]);
@@ -343,14 +351,17 @@ impl Archiving {
         if group == GroupId::META {
             self.copy_keys().await?;
         }
+
         let now = self.node.clock().now();
         let last = self.checkpoints.get(&group).map(|(at, since)| (*at, now.saturating_sub(*since)));
         if last.is_some_and(|(_, age)| age < CHECKPOINT_EVERY) {
             return Ok(());
         }
+
         let time = self.node.cluster_time();
         let Some(checkpoint) = self.uploader.newest_checkpoint(group).await? else { return Ok(()) };
-        let (at, archive) = (checkpoint.applied, self.archive.clone());
+        let at = checkpoint.applied;
+        let archive = self.archive.clone();
         let was_stored = last.is_some_and(|(last, _)| last == at);
         if was_stored && last.is_some_and(|(_, age)| age < CHECK_EVERY) {
             self.archived.set_checkpoint(group, CopiedCheckpoint { at, time });
@@ -360,6 +371,7 @@ impl Archiving {
             // The checkpoint may have keys that were added during the first call.
             self.copy_keys().await?;
         }
+
         self.copy_children(&checkpoint).await?;
         let copy = async move {
             if was_stored
@@ -369,6 +381,7 @@ impl Archiving {
             }
             Ok(archive.store_checkpoint(None, group, at, checkpoint.encode()).await?)
         };
+
         self.uploader.blocking(copy).await?;
         self.checkpoints.insert(group, (at, now));
         self.archived.set_checkpoint(group, CopiedCheckpoint { at, time });
@@ -379,10 +392,12 @@ impl Archiving {
     /// `parent` replaces the last checkpoints with its cursors and queues.
     async fn copy_children(&mut self, parent: &Checkpoint) -> Result<(), ReplicaError> {
         for split in splits_in(parent) {
-            let (child, archive) = (split.plan.child, self.archive.clone());
+            let child = split.plan.child;
+            let archive = self.archive.clone();
             if self.children.contains(&child) {
                 continue;
             }
+
             // Without a readable one, a restore takes an older checkpoint of the parent, and says so.
             let own = self.uploader.newest_checkpoint(child).await.ok().flatten();
             let Some(own) = own.filter(|own| own.applied.index >= split.entry.index) else { continue };

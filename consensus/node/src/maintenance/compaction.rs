@@ -79,24 +79,29 @@ impl Task for CompactionGoals {
             self.stalled.clear();
             return;
         }
+
         let scheduler = self.scheduler.clone();
         let scanned = node.with_files(move |_, _| scan(&logs, &scheduler));
         let Ok((mut goals, stalled)) = scanned.await else { return };
         self.request_checkpoints(stalled);
+
         let clock_now = node.clock().now();
         goals.retain(|(led, _, goal)| self.is_due(led.log, *goal, clock_now));
         if goals.is_empty() {
             return;
         }
+
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return };
         let current = |log: LogId| Rules::of(&catalogue, catalogue.channel_of(log.generation)?);
         goals.retain(|(led, rules, _)| current(led.log) == Some(*rules));
         self.rotation.limit(&mut goals, |(led, ..)| ((), led.log));
+
         let mut outcomes = Vec::new();
         for (Led { group, log, .. }, _, goal) in goals {
             self.note_proposal(log, goal, clock_now);
             outcomes.push(self.scheduler.propose(group, log, LogCommand::Compact { goal }));
         }
+
         for outcome in outcomes {
             outcome.await;
         }
@@ -117,7 +122,8 @@ impl CompactionGoals {
 
     /// Proposes a checkpoint for the logs that have waited for 1, 2, 4, 8 and so on passes. Two are usually enough.
     fn request_checkpoints(&mut self, stalled: Vec<Stalled>) {
-        let (known, mut groups) = (std::mem::take(&mut self.stalled), BTreeSet::new());
+        let known = std::mem::take(&mut self.stalled);
+        let mut groups = BTreeSet::new();
         for (group, log, end) in stalled {
             let known = known.get(&log).filter(|(known, _)| *known == end);
             let passes = known.map_or(0, |(_, passes)| passes.saturating_add(1));
@@ -173,12 +179,15 @@ impl Rules {
             let old = segments.first_kept(reader, Limit::AppendedSince(before(self.lag_min_ms)));
             end = end.min(old.unwrap_or_default());
         }
+
         let part = |bytes: u64, of: i64| u128::from(bytes).saturating_mul(u128::from(of.unsigned_abs()));
         let mut is_due = |end: &Offset| {
-            let (clean, all) = (segments.bytes_below(reader, goal.keys), segments.bytes_below(reader, *end));
+            let clean = segments.bytes_below(reader, goal.keys);
+            let all = segments.bytes_below(reader, *end);
             part(all.saturating_sub(clean), RATIO_MAX) >= part(all, self.dirty_ratio)
                 || segments.appended_at(reader, goal.keys).is_some_and(|at| at < before(self.lag_max_ms))
         };
+
         let next = Some(reader.compactable_end(end)).filter(|end| *end > goal.keys && is_due(end));
         let stalled =
             Some(reader.complete_end(end)).filter(|end| next.is_none() && *end > goal.keys && is_due(end));
@@ -197,7 +206,9 @@ impl Rules {
 
 /// The goals of all logs, and the logs that wait for checkpoints. May block on files.
 fn scan(logs: &[(Led, Rules)], scheduler: &Scheduler) -> (Vec<Goal>, Vec<Stalled>) {
-    let (node, mut all_due, mut all_stalled) = (&scheduler.node, Vec::new(), Vec::new());
+    let node = &scheduler.node;
+    let mut all_due = Vec::new();
+    let mut all_stalled = Vec::new();
     for &(led @ Led { group, log, .. }, rules) in logs {
         let (Some(reader), Some(goal)) = (node.reader(log), node.compaction_goal(log)) else { continue };
         let holds = node.holds(&reader);
@@ -224,7 +235,8 @@ mod tests {
             Rules { dirty_ratio: 0, tombstones_ms: 0, keeps_tombstones: false, lag_min_ms: 0, lag_max_ms: 0 };
         for archived in [None, Some(Offset(10))] {
             let holds = Holds::of(&writer.reader(), archived);
-            let (goal, mut segments) = (CompactionGoal::default(), OldSegments::default());
+            let goal = CompactionGoal::default();
+            let mut segments = OldSegments::default();
             let due = rules.due(&writer.reader(), &mut segments, goal, |_| Some(TIME), &holds, Offset::ZERO);
             assert_eq!(due, (None, Some(Offset(4))), "the goal only waits for checkpoints");
         }

@@ -81,6 +81,7 @@ impl PostponedGoals {
             self.0.remove(&log);
             return newest;
         }
+
         let postponed = self.0.entry(log).or_insert(newest);
         let is_earlier = postponed.keys <= newest.keys && postponed.tombstones <= newest.tombstones;
         if is_earlier && is_possible(*postponed) { std::mem::replace(postponed, newest) } else { newest }
@@ -100,7 +101,8 @@ impl Task for Compactor {
         self.node.forget_healed_repairs();
         for log in logs {
             let goal = self.node.compaction_goal(log).filter(|goal| *goal != CompactionGoal::default());
-            let (clock_now, pause) = (self.node.clock().now(), self.pause.saturating_mul(REST));
+            let clock_now = self.node.clock().now();
+            let pause = self.pause.saturating_mul(REST);
             if self.again_at.get(&log).is_some_and(|again_at| clock_now < *again_at) {
                 continue;
             }
@@ -110,6 +112,7 @@ impl Task for Compactor {
                 let goal = self.postponed.choose(log, goal, |goal| has_checkpoints(&reader, goal));
                 let compacted = self.compact(reader, goal).await.map(|is_done| is_done && is_merged);
                 note_run(log, compacted.as_ref().err());
+
                 match compacted {
                     Ok(true) => drop(self.again_at.remove(&log)),
                     // A snapshot may need the segments for long. Every attempt reads the keys again.
@@ -125,6 +128,7 @@ impl Task for Compactor {
                 }
             }
         }
+
         self.again_at.retain(|log, _| self.node.reader(*log).is_some());
         self.postponed.0.retain(|log, _| self.node.reader(*log).is_some());
     }
@@ -139,8 +143,10 @@ fn note_run(log: LogId, error: Option<&CompactionError>) {
 
 impl Compactor {
     pub(super) fn new(scheduler: Scheduler, tuning: &NodeTuning) -> Self {
-        let (pause, keys_max) = (tuning.retention_pause, tuning.compaction_keys_max.min(KEYS_MAX));
-        let (node, postponed) = (scheduler.node.clone(), PostponedGoals::default());
+        let pause = tuning.retention_pause;
+        let keys_max = tuning.compaction_keys_max.min(KEYS_MAX);
+        let node = scheduler.node.clone();
+        let postponed = PostponedGoals::default();
         Self {
             node,
             scheduler,
@@ -154,7 +160,8 @@ impl Compactor {
 
     /// Counts for how long tombstones have waited. Uses the time since the start, which never jumps.
     fn count_waiting(&mut self, logs: &[LogId]) {
-        let (now, known) = (self.node.clock().now(), std::mem::take(&mut self.waiting));
+        let now = self.node.clock().now();
+        let known = std::mem::take(&mut self.waiting);
         for reader in logs.iter().filter_map(|log| self.node.reader(*log)) {
             let Compacted { waiting, tombstones, .. } = reader.compacted();
             if waiting <= tombstones {
@@ -175,6 +182,7 @@ impl Compactor {
         let Some(group) = group.filter(|group| is_damaged() && self.node.is_repair_failing(*group)) else {
             return true;
         };
+
         // A replica merges or serves a segment only once both checkpoints have it as a sealed one, and each checkpoint needs a
         // new entry. If the leader were intact, the repair would not fail. So it gets here too, and its proposal succeeds.
         self.node.request_checkpoint(group);
@@ -186,7 +194,8 @@ impl Compactor {
     /// Compacts the segments of a log on this node, as far as that is possible now. Returns `false` if something
     /// still needs the old ones.
     async fn compact(&self, reader: LogReader, goal: CompactionGoal) -> Result<bool, CompactionError> {
-        let (log, catalogue) = (reader.log(), self.node.catalogue());
+        let log = reader.log();
+        let catalogue = self.node.catalogue();
         // The setting also counts after the policy has changed. Tombstones stay while the channel is unknown.
         let tombstones_ms = catalogue.channel_of(log.generation).map_or(u64::MAX, |channel| {
             catalogue.settings(channel).number(Setting::DeleteRetentionMs).unsigned_abs()
@@ -199,15 +208,18 @@ impl Compactor {
         };
         let group = self.node.group_of(log);
         let mut runs = 0_u32;
+
         while let Some(run) = Compaction::new(reader.clone(), goal, due, self.keys_max) {
             if !has_checkpoints(&reader, goal) {
                 group.into_iter().for_each(|group| self.node.request_checkpoint(group));
                 return Ok(true);
             }
+
             let files = reader.clone();
             let measured = self
                 .node
                 .with_files(move |_, _| files.segment_files().iter().map(|file| file.bytes).sum::<u64>());
+
             // The node is stopping.
             let Ok(bytes) = measured.await else { return Ok(false) };
             let pace = BYTES_PER_SECOND.max(bytes.saturating_mul(READS) / RUN_MAX.as_secs());
@@ -217,6 +229,7 @@ impl Compactor {
             }
             runs += 1;
         }
+
         if runs > 0 {
             self.node.metrics().compactions.inc_by(u64::from(runs));
             let Compacted { keys, tombstones, .. } = reader.compacted();
@@ -234,7 +247,8 @@ impl Compactor {
         mut run: Compaction,
         pace: u64,
     ) -> Result<bool, CompactionError> {
-        let (mut waits, group) = (0, self.node.group_of(reader.log()));
+        let mut waits = 0;
+        let group = self.node.group_of(reader.log());
         loop {
             // The node is stopping.
             let Ok((next, step)) = self.piece(run, pace).await else { return Ok(false) };
@@ -285,19 +299,22 @@ impl Compactor {
         mut run: Compaction,
         pace: u64,
     ) -> Result<(Compaction, Result<CompactionStep, CompactionError>), ReplicaError> {
-        let (turn, clock) = (self.node.scan_turn().await, self.node.clock());
+        let turn = self.node.scan_turn().await;
+        let clock = self.node.clock();
         let begun = clock.now();
         let done = self.node.with_files(move |_, _| {
             let step = run.step(PIECE_BYTES);
             (run, step)
         });
         let (run, step) = done.await?;
+
         drop(turn);
         let (read, written) = match step {
             Ok(CompactionStep::Working { read, written }) => (read, written),
             _ => (0, 0),
         };
         self.node.metrics().compaction_bytes.inc_by(read);
+
         let took = clock.now().saturating_sub(begun);
         let least = Duration::from_micros(read.saturating_add(written).saturating_mul(1_000_000) / pace);
         self.node.executor().sleep(took.max(least.saturating_sub(took))).await;

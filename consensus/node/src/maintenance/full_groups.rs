@@ -32,7 +32,8 @@ struct Passes {
 impl FullGroups {
     /// Counts a pass. `led` are the groups that this node leads now.
     pub(super) fn count(&mut self, node: &NodeHandle, led: impl Iterator<Item = GroupId>) {
-        let (before, with_letters) = (std::mem::take(&mut self.0), node.take_groups_with_letters());
+        let before = std::mem::take(&mut self.0);
+        let with_letters = node.take_groups_with_letters();
         for status in led.filter(|group| *group != GroupId::META).filter_map(|group| node.status(group)) {
             let GroupStatus { group, members, .. } = status.as_ref();
             if members.replicas.iter().any(|(_, member)| node.is_disk_full(*member)) {

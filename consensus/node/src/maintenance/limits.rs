@@ -49,8 +49,10 @@ impl Removal {
 
     /// Reports the removed records in the log of the node and in its metrics.
     pub(super) fn report(self, node: &NodeHandle, log: LogId, place: &str) {
-        let (Self { from, to, setting, bytes }, catalogue) = (self, node.catalogue());
-        let (channel, records) = (catalogue.name_of(log.generation), to.get().saturating_sub(from.get()));
+        let Self { from, to, setting, bytes } = self;
+        let catalogue = node.catalogue();
+        let channel = catalogue.name_of(log.generation);
+        let records = to.get().saturating_sub(from.get());
         let name = setting.name();
         tracing::info!(%log, channel, setting = name, %from, %to, records, bytes, "removed old records {place}");
         if let Some(removed) = node.metrics().removed_by(setting) {
@@ -110,8 +112,9 @@ impl Limits {
         if !settings.deletes() {
             return Self { segment_ms, ..Self::default() };
         }
-        let (local_age_ms, local_bytes) =
-            (value(Setting::LocalRetentionMs), value(Setting::LocalRetentionBytes));
+
+        let local_age_ms = value(Setting::LocalRetentionMs);
+        let local_bytes = value(Setting::LocalRetentionBytes);
         // A mirror follows the log start of its source.
         if catalogue.mirrored_by(channel.generation).is_some() {
             // Files are removed as a whole, so they still have to end.
@@ -119,6 +122,7 @@ impl Limits {
             return Self { segment_ms, local_age_ms, local_bytes, ..Self::default() }
                 .with_segment_age(of_age);
         }
+
         Self {
             age_ms: value(Setting::RetentionMs),
             bytes: value(Setting::RetentionBytes),
@@ -150,8 +154,8 @@ impl Limits {
         holds: &'a Holds,
         before: impl Fn(u64) -> Option<TimestampMs>,
     ) -> Vec<Decision<'a>> {
-        let (since, has_archive) =
-            (|ms| before(ms).map(Limit::AppendedSince), holds.first(Holder::Archive).is_some());
+        let since = |ms| before(ms).map(Limit::AppendedSince);
+        let has_archive = holds.first(Holder::Archive).is_some();
         let (local_age_ms, local_bytes) =
             if has_archive { (self.local_age_ms, self.local_bytes) } else { (None, None) };
         let offsets = self.records.map(|records| holds.gaps.offsets_with(records, reader.end()));
@@ -162,12 +166,14 @@ impl Limits {
             local_age_ms.map(|ms| (Setting::LocalRetentionMs, since(ms))),
             local_bytes.map(|bytes| (Setting::LocalRetentionBytes, Some(Limit::Bytes(bytes)))),
         ];
+
         let targets = limits.into_iter().flatten().map(|(setting, limit)| {
             if seeded!(RemoveYoungSegment) && limit.is_some() && remover(setting) == Remover::Limit {
                 return (setting, reader.end());
             }
             (setting, limit.and_then(|limit| segments.first_kept(reader, limit)).unwrap_or_default())
         });
+
         // This setting wants everything, and the queues hold their records.
         let finished = self.finished.then_some((Setting::RetentionFinished, Offset(u64::MAX)));
         let decide = |(setting, wanted)| Decision {
@@ -189,7 +195,8 @@ impl Limits {
         tombstones: Offset,
         skips_archive: bool,
     ) -> Option<Due> {
-        let (decisions, from) = (self.decide(reader, segments, holds, before), reader.start());
+        let decisions = self.decide(reader, segments, holds, before);
+        let from = reader.start();
         let furthest = |is_local| {
             let of_kind = decisions.iter().filter(|one| one.is_local() == is_local);
             of_kind.max_by_key(|one| (one.removable.end, one.wanted)).copied()
@@ -197,14 +204,17 @@ impl Limits {
         let mut removal = |Decision { setting, removable: Removable { end: to, .. }, .. }: Decision<'_>| {
             (to > from).then(|| Removal { from, to, setting, bytes: segments.bytes_below(reader, to) })
         };
+
         if let Some(removal) = furthest(false).and_then(&mut removal) {
             return Some(Due::Start(removal));
         }
+
         let local = furthest(true)?;
         // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
         if let Some(removal) = removal(local).filter(|removal| removal.to >= tombstones) {
             return Some(Due::LocalStart(removal));
         }
+
         let archived = holds.first(Holder::Archive).filter(|_| skips_archive)?.max(from);
         // No archive could have the active segment yet.
         let wanted = segments.active(reader).map_or(local.wanted, |(base, _)| base.min(local.wanted));
@@ -278,7 +288,9 @@ mod tests {
                 )
                 .map(|due| due.command())
         };
-        let (all, start) = (Limits { records: Some(1), ..Limits::default() }, Offset(4));
+
+        let all = Limits { records: Some(1), ..Limits::default() };
+        let start = Offset(4);
         let local = Limits { local_bytes: Some(1), ..Limits::default() };
         assert_eq!(due(all, 10, false), Some(LogCommand::SetLogStart { start }));
         assert_eq!(due(local, 10, false), Some(LogCommand::SetLocalStart { start }));

@@ -64,11 +64,13 @@ pub(super) async fn merge_damaged(
     reader: LogReader,
     goal: CompactionGoal,
 ) {
-    let (log, mut merge) = (reader.log(), Merge::new(reader));
+    let log = reader.log();
+    let mut merge = Merge::new(reader);
     'segments: while let Some(at) = merge.next_segment(goal) {
         for peer in node.transport().map(|transport| transport.connected()).unwrap_or_default() {
             let attempt = Attempt { group, log, at, from: peer.node };
-            let (handle, before) = (node.clone(), merge.clone());
+            let handle = node.clone();
+            let before = merge.clone();
             let merged = node.run_blocking(async move { Ok(attempt.run(&handle, before).await) }).await;
             match merged {
                 Ok(Ok(Some(after))) => {
@@ -100,6 +102,7 @@ impl Attempt {
                 fetched = self.fetch(node, transport, &merge).await;
             }
         }
+
         let copy = fetched?;
         node.wait_applied(group, node.read_index(group, APPLY_WAIT).await?, APPLY_WAIT).await?;
         let Some(goal) = node.compaction_goal(log) else { return Ok(None) };

@@ -90,7 +90,8 @@ struct Remembered {
 impl Unanswered {
     /// Replaces the earlier removal of the log. Returns the removals to report.
     fn note(&mut self, mut later: Proposed, is_confirmed: bool) -> Vec<Proposed> {
-        let (key, mut done) = ((later.log, later.place == Place::Archive), Vec::new());
+        let key = (later.log, later.place == Place::Archive);
+        let mut done = Vec::new();
         if let Some(Remembered { proposed: earlier, is_reported }) = self.0.remove(&key) {
             if is_reported {
                 later.removal.from = later.removal.from.max(earlier.removal.to);
@@ -98,6 +99,7 @@ impl Unanswered {
                 done.push(earlier);
             }
         }
+
         let is_reported = later.removal.to <= later.removal.from;
         if !is_confirmed {
             self.0.insert(key, Remembered { proposed: later, is_reported });

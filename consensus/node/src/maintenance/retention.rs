@@ -87,16 +87,19 @@ impl Task for Retention {
             node.metrics().archive_lag_s.set(self.archive.as_ref().map(|_| 0));
             return;
         }
+
         let now = node.cluster_time();
         let scheduler = self.scheduler.clone();
         let archived = self.archive.as_ref().map(|archive| Arc::clone(&archive.archived));
         let scanned = node.with_files(move |_, _| scan(logs, &scheduler, archived.as_deref(), now));
         let Ok(scanned) = scanned.await else { return };
         node.metrics().archive_lag_s.set(self.archive_lag_seconds(&scanned, now));
+
         let due = scanned.due;
         if due.is_empty() {
             return;
         }
+
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return };
         let selected = self.selected(&catalogue, due).into_iter();
         let proposed: Vec<_> =
@@ -151,11 +154,13 @@ impl Retention {
     /// `None` without an archive, and while the lag is unknown.
     fn archive_lag_seconds(&mut self, scanned: &Scanned, now: Option<TimestampMs>) -> Option<u64> {
         let node = &self.scheduler.node;
-        let (is_failing, at) = (node.archive_state(|state| state.failing.is_some())?, node.clock().now());
+        let is_failing = node.archive_state(|state| state.failing.is_some())?;
+        let at = node.clock().now();
         self.unlisted_since = scanned.has_unlisted.then(|| self.unlisted_since.unwrap_or(at));
         if !is_failing && self.unlisted_since.is_some_and(|since| at.saturating_sub(since) < LISTING_TIME) {
             return None;
         }
+
         let now = now?.get();
         let lag_ms = scanned.unarchived_since.map_or(0, |since| now.saturating_sub(since.get()));
         Some(u64::try_from(lag_ms / 1000).unwrap_or(0))
@@ -186,13 +191,16 @@ impl Retention {
     fn propose(&self, limited: &Limited, due: Due) -> impl Future<Output = Option<Outcome>> + use<> {
         if let Due::Gap { from, to } = due {
             // Before the proposal, because its outcome may get lost.
-            let (log, catalogue) = (limited.log, self.scheduler.node.catalogue());
+            let log = limited.log;
+            let catalogue = self.scheduler.node.catalogue();
             tracing::error!(
                 %log, channel = catalogue.name_of(log.generation), %from, %to,
                 "E1254 log {log}: removing the records {from}..{to}, although they may not be archived: the disks \
                  are full, and `archive.when_disk_full` is `remove`; make the archive available or add disk space"
             );
-            let (node, key) = (&self.scheduler.node, format!("archive-gap:{log}:{from}:{to}"));
+
+            let node = &self.scheduler.node;
+            let key = format!("archive-gap:{log}:{from}:{to}");
             let of = node.describe_log(log);
             let text = format!(
                 "full disks force the removal of the offsets {from}..{to} in {of}, which may not be archived"
@@ -277,6 +285,7 @@ impl Limited {
             tombstones,
             skips_archive,
         );
+
         let reads_back = !skips_archive && !seeded!(RemoveUnarchived);
         let due = match (removal, archived) {
             (Some(Due::LocalStart(removal)), Some(archived)) if reads_back => {

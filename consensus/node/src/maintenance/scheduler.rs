@@ -85,6 +85,7 @@ impl Cache {
         if let Some(led) = self.led.as_ref().filter(is_current) {
             return Arc::clone(led);
         }
+
         let led = Arc::new(LedLogs::new(catalogue, groups));
         self.segments.retain(|log, _| led.contains(*log));
         Arc::clone(self.led.insert(led))
@@ -197,6 +198,7 @@ impl<T: Copy> Selection<T> {
         if let Some((_, selected)) = self.0.as_ref().filter(|(known, _)| Arc::ptr_eq(known, led)) {
             return Arc::clone(selected);
         }
+
         let channels = led.logs.chunk_by(|left, right| left.log.generation == right.log.generation);
         let with_settings = channels.filter_map(|logs| {
             let found = settings(&led.catalogue, led.catalogue.channel_of(logs.first()?.log.generation)?)?;
@@ -248,13 +250,16 @@ mod tests {
 
     #[test]
     fn logs_and_settings_are_listed_again_only_after_a_change() {
-        let (catalogue, mut cache) = (Arc::new(with_one_channel(3)), Cache::default());
-        let (mut selection, calls) = (Selection::new(), Cell::new(0));
+        let catalogue = Arc::new(with_one_channel(3));
+        let mut cache = Cache::default();
+        let mut selection = Selection::new();
+        let calls = Cell::new(0);
         let mut pass = |catalogue: &Arc<Catalogue>, groups: &[(GroupId, Term)]| {
             let led = cache.led_logs(Arc::clone(catalogue), groups.iter().copied().collect());
             let selected = selection.of(&led, |_, _| Some(calls.replace(calls.get() + 1)));
             (selected.len(), selected.first().map(|(led, _)| led.term), calls.get())
         };
+
         assert_eq!(pass(&catalogue, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "once for each channel");
         assert_eq!(pass(&catalogue, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "nothing has changed");
         let changed = |command| {
@@ -263,11 +268,13 @@ mod tests {
             Arc::new(changed)
         };
         let minted = changed(MetaCommand::MintProducer);
+
         assert_eq!(pass(&minted, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "the same channels");
         assert_eq!(pass(&catalogue, &[(GROUP, Term(3))]), (3, Some(Term(3)), 2), "a new term");
         let set = Settings::from([(Setting::RetentionRecords, 5)]);
         let limited = changed(MetaCommand::ChangeDefaults { prefix: String::new(), set, reset: Vec::new() });
         assert_eq!(pass(&limited, &[(GROUP, Term(3))]), (3, Some(Term(3)), 3), "other defaults");
+
         let other = Arc::new(with_one_channel(4));
         assert_eq!(pass(&other, &[(GROUP, Term(3))]), (4, Some(Term(3)), 4), "another catalogue");
         assert_eq!(pass(&other, &[]), (0, None, 4), "another node leads");
@@ -275,7 +282,8 @@ mod tests {
 
     #[test]
     fn segments_are_remembered_only_while_this_node_leads_their_log() {
-        let (catalogue, mut cache) = (Arc::new(with_one_channel(1)), Cache::default());
+        let catalogue = Arc::new(with_one_channel(1));
+        let mut cache = Cache::default();
         cache.led_logs(Arc::clone(&catalogue), [(GROUP, Term(2))].into());
         assert!(Arc::ptr_eq(&cache.segments(log(0)), &cache.segments(log(0))));
         cache.led_logs(catalogue, BTreeMap::new());
@@ -285,7 +293,8 @@ mod tests {
 
     #[test]
     fn every_log_gets_its_turn_although_all_stay_due() {
-        let (mut rotation, mut served) = (Rotation::default(), BTreeSet::new());
+        let mut rotation = Rotation::default();
+        let mut served = BTreeSet::new();
         for _ in 0..3 {
             let mut due: Vec<LogId> = (0..700).map(log).collect();
             rotation.limit(&mut due, |due| (*due != log(699), *due));

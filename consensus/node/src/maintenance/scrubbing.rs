@@ -56,11 +56,15 @@ impl RegularScrubs {
     /// Works for ever. The interval must not be zero.
     pub(super) async fn run(mut self) {
         let node = self.reader.node.clone();
-        let (clock, executor) = (node.clock(), node.executor());
+        let clock = node.clock();
+        let executor = node.executor();
         executor.sleep(self.at_most(START_PAUSE)).await;
         self.load().await;
-        let (mut list_at, mut next_at) = (clock.now(), clock.now());
-        let (mut save_at, mut is_saved) = (clock.now().saturating_add(self.at_most(SAVE_EVERY)), false);
+
+        let mut list_at = clock.now();
+        let mut next_at = clock.now();
+        let mut save_at = clock.now().saturating_add(self.at_most(SAVE_EVERY));
+        let mut is_saved = false;
         loop {
             let now = clock.now();
             if now >= list_at {
@@ -69,14 +73,17 @@ impl RegularScrubs {
             }
             if now >= save_at && !is_saved {
                 self.save(now).await;
-                (save_at, is_saved) = (now.saturating_add(self.at_most(SAVE_EVERY)), true);
+                save_at = now.saturating_add(self.at_most(SAVE_EVERY));
+                is_saved = true;
             }
+
             let part = self.schedule.next(now).filter(|_| now >= next_at);
             if let Some(part) = part {
                 let (outcome, bytes) = self.reader.verify(part, self.schedule.was_refused(part)).await;
                 next_at = self.schedule.ended(part, outcome, bytes, now);
                 is_saved = false;
             }
+
             let now = clock.now();
             node.metrics().unverified_seconds.set(self.schedule.oldest(now).as_secs());
             let publish_at = now.saturating_add(self.at_most(PUBLISH_EVERY));
@@ -122,6 +129,7 @@ impl RegularScrubs {
         let Ok(mut found) = listed.await else { return };
         let groups = node.groups();
         found.extend(groups.iter().map(|group| (Part::Group(*group), 0)));
+
         // The logs of a replica that restarts are closed for a moment.
         self.schedule.update(&found, now, |part| match part {
             Part::Segment(log, _) => {

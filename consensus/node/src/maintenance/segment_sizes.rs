@@ -61,6 +61,7 @@ impl Task for SegmentSizes {
         for (led, bytes) in checks.differing(sizes, differs) {
             proposed.push(scheduler.propose(led.group, led.log, LogCommand::SetSegmentBytes { bytes }));
         }
+
         for outcome in proposed {
             outcome.await;
         }
@@ -83,7 +84,8 @@ mod tests {
                 .map(|partition| (Led { group: GroupId(1), term: Term(1), log: log(partition) }, 1))
                 .collect()
         };
-        let (wanted, mut checks) = (list(), Checks::All);
+        let wanted = list();
+        let mut checks = Checks::All;
         let mut pass = |wanted: &Selected<u64>, wrong: Option<u32>| {
             let checked = Cell::new(0);
             let found = checks.differing(Arc::clone(wanted), |(led, _)| {
@@ -92,6 +94,7 @@ mod tests {
             });
             (checked.get(), found.len())
         };
+
         assert_eq!(pass(&wanted, None), (100, 0));
         assert_eq!(pass(&wanted, Some(99)), (IN_TURN, 0));
         assert_eq!(pass(&wanted, Some(99)), (100 - IN_TURN, 1), "each log gets its turn");

@@ -10,7 +10,9 @@ use crate::runtime::{NodeHandle, Removable, Remover};
 impl NodeHandle {
     /// The starts of the logs of a channel that this node leads, by partition. Empty while the node stops.
     pub async fn log_starts(&self, generation: Generation) -> Vec<LogStarts> {
-        let (node, catalogue, here) = (self.clone(), self.catalogue(), Some(self.identity().node));
+        let node = self.clone();
+        let catalogue = self.catalogue();
+        let here = Some(self.identity().node);
         let described = self.with_files(move |_, _| {
             let Some(channel) = catalogue.channel_of(generation) else { return Vec::new() };
             let limits = Limits::of(&catalogue, channel);
@@ -26,7 +28,8 @@ impl NodeHandle {
 /// May block on files.
 fn starts(node: &NodeHandle, log: LogId, limits: &Limits) -> Option<LogStarts> {
     let reader = node.reader(log)?;
-    let (holds, in_archive) = (node.holds(&reader), node.holds_in_archive(log));
+    let holds = node.holds(&reader);
+    let in_archive = node.holds_in_archive(log);
     let decisions = limits.decide(&reader, &mut OldSegments::default(), &holds, |ms| node.expired_before(ms));
     let (local, others): (Vec<_>, Vec<_>) = decisions.into_iter().partition(Decision::is_local);
     let Removable { end, hold } = in_archive.removable(Remover::Archive, Offset::ZERO..reader.end());
@@ -43,6 +46,7 @@ fn held(offset: Offset, decisions: &[Decision<'_>]) -> HeldStart {
     if let Some(hold) = decisions.iter().find_map(|decision| decision.removable.hold) {
         return HeldStart { offset, held_by: hold.holder, name: hold.name.clone() };
     }
+
     let settings: Vec<_> = decisions.iter().map(|decision| decision.setting.name()).collect();
     HeldStart {
         offset,

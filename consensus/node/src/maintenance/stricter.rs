@@ -112,7 +112,8 @@ async fn end_of_older(
     // Append times never fall within a log.
     while let (older, [middle, younger @ ..]) = segments.split_at(segments.len() / 2) {
         if archive.manifest(middle).await?.appended.first < time {
-            (end, segments) = (middle.end, younger);
+            end = middle.end;
+            segments = younger;
         } else {
             segments = older;
         }
@@ -170,6 +171,7 @@ fn first_since(reader: &LogReader, time: TimestampMs) -> Result<Option<Offset>, 
     if old >= young || !is_older(old)? {
         return Ok(None);
     }
+
     // Append times never fall within a log.
     while young.get() - old.get() > 1 {
         let middle = Offset(old.get().midpoint(young.get()));

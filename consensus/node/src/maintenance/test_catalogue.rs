@@ -15,8 +15,10 @@ pub(super) fn with_one_channel(partitions: u32) -> Catalogue {
         replicas: None,
         segment_bytes: 1 << 20,
     };
+
     catalogue.apply(MetaCommand::create(vec![new]));
-    let (group, opened) = (GroupId(1), vec![(Generation(1), partitions)]);
+    let group = GroupId(1);
+    let opened = vec![(Generation(1), partitions)];
     catalogue.apply(MetaCommand::ReportLogs { group, opened, closed: Vec::new() });
     catalogue
 }

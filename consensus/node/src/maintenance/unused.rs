@@ -78,6 +78,7 @@ impl Task for UnusedChannels {
         if led_ms.is_some() && !self.limited(&catalogue).is_empty() {
             used.extend(self.with_unknown_queues(&catalogue));
         }
+
         let mut all_due = all_due(&catalogue, self.limited(&catalogue), &used, led_ms, now);
         all_due.retain(|(generation, due)| *due != Due::Delete || self.has_expired(&catalogue, *generation));
         // The limit may have been removed a moment ago.
@@ -86,6 +87,7 @@ impl Task for UnusedChannels {
         {
             all_due.retain(|(_, due)| *due != Due::Delete);
         }
+
         let mut is_late = false;
         for (sent, (generation, due)) in all_due.into_iter().enumerate() {
             // Meanwhile, another node may have recorded a use.
@@ -94,6 +96,7 @@ impl Task for UnusedChannels {
             if channel.and_then(|channel| due_of(&catalogue, channel, &used, led_ms, now)) != Some(due) {
                 continue;
             }
+
             is_late = is_late || sent >= COMMANDS_MAX || !self.send(&catalogue, generation, due, now).await;
             if is_late && used.contains(&generation) {
                 self.node.note_use(generation);
@@ -119,7 +122,8 @@ impl UnusedChannels {
 
     /// The channels with a limit whose queues, or the queues of whose dead letters, may have no leader.
     fn with_unknown_queues(&mut self, catalogue: &Arc<Catalogue>) -> Vec<Generation> {
-        let (node, connected) = (self.node.clone(), self.node.connected_peers());
+        let node = self.node.clone();
+        let connected = self.node.connected_peers();
         let lacks_member = catalogue.members().any(|(id, member)| {
             member.takes_part() && id != node.identity().node && !connected.contains(&id)
         });
@@ -128,6 +132,7 @@ impl UnusedChannels {
                 || catalogue.awaits_first_leader(*group)
                 || node.status(*group).map_or(lacks_member, |status| status.leader.is_none())
         };
+
         // Only the broker knows which setting names the dead-letter channel. So each value of a setting may do so.
         let mut names = BTreeSet::new();
         for (_, group) in catalogue.share_groups().iter() {
@@ -137,6 +142,7 @@ impl UnusedChannels {
                 }
             }
         }
+
         let is_unknown = |generation: &&Generation| {
             catalogue.channel_of(**generation).is_some_and(|channel| names.contains(&channel.name))
         };
@@ -175,6 +181,7 @@ impl UnusedChannels {
                     .caused_by(Cause { reason, ..self.node.cause(None) })
             }
         };
+
         let outcome = self.node.change_catalogue(command, Duration::ZERO).await;
         if let Ok(Outcome::ChannelsDeleted(deleted)) = &outcome
             && deleted.iter().all(Result::is_ok)
@@ -183,6 +190,7 @@ impl UnusedChannels {
             tracing::warn!(%generation, channel, "deleted a channel that nobody has used");
             self.node.metrics().unused_channels_deleted.inc();
         }
+
         tracing::debug!(%generation, ?due, ?outcome, "the meta group answered");
         outcome.is_ok()
     }
@@ -221,14 +229,17 @@ fn due_of(
     if channel.state != ChannelState::Active {
         return None;
     }
+
     let is_used = used.contains(&channel.generation);
     if channel.settings.get(Setting::LastUsedMs).is_none() {
         return (is_used || led_ms.is_some()).then_some(Due::Record);
     }
+
     let unused = now.get().saturating_sub(channel.settings.number(Setting::LastUsedMs));
     if is_used {
         return (unused > limit / RECORDED_AFTER).then_some(Due::Record);
     }
+
     let has_waited = led_ms.is_some_and(|led| led >= grace_ms(limit));
     (has_waited && unused > limit.saturating_add(limit / DELETED_AFTER)).then_some(Due::Delete)
 }
@@ -263,17 +274,20 @@ mod tests {
                 .pop()
                 .map(|(_, due)| due)
         };
+
         let begin = 5_000_000_000;
         assert_eq!(due(&catalogue, &[], true, begin), Some(Due::Record), "the time begins with the limit");
         assert_eq!(due(&catalogue, &[], false, begin), None);
         set(&mut catalogue, Setting::LastUsedMs, begin);
         assert_eq!(due(&catalogue, &[1], false, begin + LIMIT / 16), None, "recorded a moment ago");
         assert_eq!(due(&catalogue, &[1], false, begin + LIMIT / 16 + 1), Some(Due::Record));
+
         let last = begin + LIMIT + LIMIT / 8;
         assert_eq!(due(&catalogue, &[], true, last), None, "a use in the first 16th may not be recorded");
         assert_eq!(due(&catalogue, &[], true, last + 1), Some(Due::Delete));
         assert_eq!(due(&catalogue, &[], false, last + 1), None, "only the leader deletes");
         assert_eq!(due(&catalogue, &[1], true, last + 1), Some(Due::Record), "used just now");
+
         set(&mut catalogue, Setting::DeleteUnusedMs, -1);
         assert_eq!(due(&catalogue, &[], true, i64::MAX), None);
         set(&mut catalogue, Setting::DeleteUnusedMs, LIMIT / 2);

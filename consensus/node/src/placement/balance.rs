@@ -69,6 +69,7 @@ pub(crate) fn plan_round(
         // The commands of the balance by load need a newer apply version. Only the number of groups counts.
         return balance(catalogue, connected, loads);
     }
+
     let alive: BTreeSet<NodeId> =
         connected.iter().copied().filter(|node| loads.disks.contains_key(node)).collect();
     let commands = redundancy(catalogue, &alive, loads);
@@ -90,6 +91,7 @@ pub(super) fn balance(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads: &L
     if loads.nodes_change && !round.shares.measures.count_groups() {
         return Vec::new();
     }
+
     let has_new_leaders = round.shift_leaders();
     if !round.shares.stored.is_balanced() {
         round.halve_large_groups();
@@ -100,12 +102,14 @@ pub(super) fn balance(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads: &L
     if !has_new_leaders && round.changing.is_empty() && !round.shares.led.is_balanced() {
         round.split_off_parts(Round::leader_shift);
     }
+
     if !has_new_leaders && round.changing.is_empty() && !round.shares.stored.is_balanced() {
         round.split_off_parts(Round::replica_shift);
     }
     if !has_new_leaders && round.changing.is_empty() {
         round.move_to_new_leader();
     }
+
     round.store_leaders(has_new_leaders);
     round.commands
 }
@@ -127,10 +131,12 @@ pub enum Obstacle {
 /// Why a cluster without a next step is not at its target. It looks at each partition.
 #[must_use]
 pub fn obstacles(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads: &Loads) -> BTreeSet<Obstacle> {
-    let (round, mut found) = (Round::new(catalogue, alive, loads), BTreeSet::new());
+    let round = Round::new(catalogue, alive, loads);
+    let mut found = BTreeSet::new();
     if loads.disks.is_empty() || !round.changing.is_empty() {
         return found;
     }
+
     let is_due = !plan(catalogue, alive).is_empty() || !misplaced_logs(catalogue).is_empty();
     if is_due
         && plan_by_load(catalogue, alive, loads).is_empty()
@@ -138,10 +144,12 @@ pub fn obstacles(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads: &Loads)
     {
         found.insert(Obstacle::NoTarget);
     }
+
     let shares = &round.shares;
     if shares.led.is_balanced() && shares.stored.is_balanced() {
         return found;
     }
+
     for group in shares.groups.values() {
         let lacks_space = |to: NodeId, part: &Part| !shares.has_space(to, part.bytes, FREE_PERCENT_MIN);
         for node in round
@@ -162,6 +170,7 @@ pub fn obstacles(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads: &Loads)
             }
         }
     }
+
     let should_split = |group: &Group| {
         round.parts(group).any(|part| {
             round.leader_shift(group, &part).or_else(|| round.replica_shift(group, &part)).is_some()
@@ -182,7 +191,8 @@ impl Round<'_> {
 
     /// The best other leader for a `part` of a group. The choice of a node that cannot lead now stays for its return.
     fn leader_shift(&self, group: &Group, part: &Part) -> Option<Shift> {
-        let (from, tally) = (group.leader.filter(|from| self.may_lead(*from))?, &self.shares.led);
+        let from = group.leader.filter(|from| self.may_lead(*from))?;
+        let tally = &self.shares.led;
         let others = group
             .voters
             .iter()
@@ -193,10 +203,13 @@ impl Round<'_> {
 
     /// The best move of one replica of a `part` of a group, with the best leader after it.
     fn replica_shift(&self, group: &Group, part: &Part) -> Option<Shift> {
-        let (shares, weight, before) = (&self.shares, &part.weight, group.leader?);
+        let shares = &self.shares;
+        let weight = &part.weight;
+        let before = group.leader?;
         let sources: Vec<_> =
             group.voters.iter().map(|from| (*from, shares.stored.cost(*from, weight, -1))).collect();
         let mut best: Option<Shift> = None;
+
         for to in self.nodes.iter().copied().filter(|to| !group.nodes.contains(to)) {
             let added = shares.stored.cost(to, weight, 1);
             for (from, stored) in sources.iter().map(|(from, removed)| (*from, added + removed)) {
@@ -207,6 +220,7 @@ impl Round<'_> {
                 if !is_candidate {
                     continue;
                 }
+
                 let voters = group.voters.iter().copied().filter(|node| *node != from).chain([to]);
                 let able = voters.filter(|node| *node == before || self.may_lead(*node));
                 let costs =
@@ -270,7 +284,8 @@ impl Round<'_> {
 
     /// The best move of a replica to a node that then leads the group, if its leader has too high a rate.
     fn shift_to_new_leader(&self, group: &Group) -> Option<(i64, NodeId, NodeId)> {
-        let (shares, Part { weight, bytes, .. }) = (&self.shares, &group.whole);
+        let shares = &self.shares;
+        let Part { weight, bytes, .. } = &group.whole;
         let before = group.leader.filter(|node| self.may_lead(*node))?;
         let rate = weight.get(..1).filter(|_| shares.leads_too_high_a_rate(before))?;
         let targets = self.nodes.iter().copied().filter(|to| {
@@ -279,6 +294,7 @@ impl Round<'_> {
                 && shares.led.needs_shift(before, *to, rate)
                 && shares.has_space(*to, *bytes, FREE_PERCENT_MIN)
         });
+
         let moves = targets.flat_map(|to| group.voters.iter().map(move |from| (*from, to)));
         let costs =
             moves.filter(|(from, to)| self.keeps_zones(&group.voters, *from, *to)).map(|(from, to)| {
@@ -408,6 +424,7 @@ impl Round<'_> {
         let leaders = self.shares.groups.iter().filter_map(|(id, group)| Some((*id, group.leader?)));
         let new: BTreeMap<_, _> =
             leaders.filter(|(id, node)| stores && catalogue.chosen_leader(*id) != Some(*node)).collect();
+
         if !new.is_empty()
             || catalogue.supports_balance() && !catalogue.spreads_channels() && self.has_uneven_groups()
         {
@@ -423,7 +440,8 @@ impl Round<'_> {
                 continue;
             };
             let (fewest, most) = kinds.entry(placement.replication).or_insert((logs, logs));
-            (*fewest, *most) = (logs.min(*fewest), logs.max(*most));
+            *fewest = logs.min(*fewest);
+            *most = logs.max(*most);
         }
         kinds.values().any(|(fewest, most)| most - fewest > 1)
     }

@@ -23,6 +23,7 @@ pub fn preferred_leaders(catalogue: &Catalogue) -> BTreeMap<GroupId, NodeId> {
     for (group, placement) in catalogue.groups() {
         spread.give(group, candidates(catalogue, group, placement));
     }
+
     // Each exchange makes the distribution more even, so the number of groups limits their number.
     for _ in 0..spread.leaders.len() {
         if !spread.exchange() {
@@ -60,6 +61,7 @@ fn candidates(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement)
         }
     };
     prefer(&|node| !catalogue.balance().without_leaders.contains(node));
+
     if let Some(chosen) = catalogue.chosen_leader(group) {
         // Clients ask the preferred leader, and one that still gets its copy cannot answer.
         let voters = voters_of(placement);
@@ -103,6 +105,7 @@ impl Spread {
             self.able.entry(*node).or_default().push(group);
             self.led.entry(*node).or_insert(0);
         }
+
         let count = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
         let turn = group.get().checked_rem(count).and_then(|turn| usize::try_from(turn).ok());
         nodes.rotate_left(turn.unwrap_or(0));
@@ -139,6 +142,7 @@ impl Spread {
                 if leader == poor || gives.contains_key(&leader) {
                     continue;
                 }
+
                 gives.insert(leader, (*group, taker));
                 if self.led(leader) >= enough {
                     self.hand_on(leader, &gives);

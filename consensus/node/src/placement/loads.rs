@@ -115,6 +115,7 @@ impl LogLoad {
         self.periods[0] = std::mem::take(&mut self.sum) / rounds;
         let (low, high) =
             self.periods.iter().fold((u64::MAX, 0), |(low, high), rate| (low.min(*rate), high.max(*rate)));
+
         // The middle leaves room for noise on both sides. A burst must not raise it.
         if self.steady_rate < low {
             self.steady_rate = low.midpoint(high.min(low.saturating_mul(2)));
@@ -212,13 +213,16 @@ impl Loads {
             if size.abs_diff(disk.usable_bytes()) > *size / 10 {
                 *size = disk.usable_bytes();
             }
+
             self.leaders.extend(led.into_iter().map(|group| (group, node)));
             self.damaged.extend(damaged.into_iter().map(|group| (group, node)));
             for LogReport { log, bytes, bytes_per_second } in logs {
                 let known = self.logs.entry(log).or_default();
-                (known.bytes, known.last_rate) = (bytes, bytes_per_second.or(known.last_rate));
+                known.bytes = bytes;
+                known.last_rate = bytes_per_second.or(known.last_rate);
             }
         }
+
         self.logs
             .retain(|log, _| catalogue.channel_of(log.generation).is_some_and(|channel| channel.is_live()));
         let (began, rounds) = self.period.map_or((now, 1), |(began, rounds)| (began, rounds + 1));
@@ -226,6 +230,7 @@ impl Loads {
         for log in self.logs.values_mut() {
             log.sum = log.sum.saturating_add(log.last_rate.unwrap_or(0));
         }
+
         if ends {
             self.end_period(rounds);
         }
@@ -244,6 +249,7 @@ impl Loads {
                 log.end_period(rounds);
             }
         }
+
         self.idle_periods = if rests { self.idle_periods + 1 } else { 0 };
         self.ended_periods += 1;
     }
@@ -255,7 +261,8 @@ impl Loads {
             catalogue.channels().filter(|channel| channel.is_live()).flat_map(|channel| channel.logs())
         {
             let known = self.logs.get(&log);
-            let (bytes, rate) = (known.map(|known| known.bytes), known.and_then(|known| known.last_rate));
+            let bytes = known.map(|known| known.bytes);
+            let rate = known.and_then(|known| known.last_rate);
             groups.entry(group).or_insert(GroupLoad::EMPTY).add(GroupLoad { partitions: 1, bytes, rate });
         }
         groups
@@ -280,7 +287,8 @@ impl GroupLoad {
     fn add(&mut self, other: Self) {
         let sum = |one: Option<u64>, other: Option<u64>| Some(one?.saturating_add(other?));
         self.partitions += other.partitions;
-        (self.bytes, self.rate) = (sum(self.bytes, other.bytes), sum(self.rate, other.rate));
+        self.bytes = sum(self.bytes, other.bytes);
+        self.rate = sum(self.rate, other.rate);
     }
 }
 
@@ -306,9 +314,12 @@ pub struct NodeLoad {
 /// The load of each registered node.
 #[must_use]
 pub fn node_loads(catalogue: &Catalogue, loads: &Loads) -> Vec<NodeLoad> {
-    let (groups, preferred) = (loads.of_groups(catalogue), preferred_leaders(catalogue));
+    let groups = loads.of_groups(catalogue);
+    let preferred = preferred_leaders(catalogue);
     let of_node = |node: NodeId| {
-        let (disk, mut led, mut stored) = (loads.disks.get(&node), GroupLoad::EMPTY, GroupLoad::EMPTY);
+        let disk = loads.disks.get(&node);
+        let mut led = GroupLoad::EMPTY;
+        let mut stored = GroupLoad::EMPTY;
         for (group, load) in &groups {
             if loads.leader(*group).or(preferred.get(group).copied().filter(|_| disk.is_none())) == Some(node)
             {
@@ -321,6 +332,7 @@ pub fn node_loads(catalogue: &Catalogue, loads: &Loads) -> Vec<NodeLoad> {
                 stored.add(*load);
             }
         }
+
         NodeLoad {
             node,
             partitions_led: led.partitions,
@@ -348,9 +360,10 @@ pub struct HotPartition {
 /// The partitions that are too hot to balance. None while the load is low.
 #[must_use]
 pub fn hot_partitions(catalogue: &Catalogue, loads: &Loads) -> Vec<HotPartition> {
-    let (nodes, all) =
-        (catalogue.leading_nodes().count().max(1), total(loads.logs.values().map(|log| log.steady_rate)));
-    let (mean, is_busy) = (all / wide(nodes), loads.is_busy(all, nodes) && loads.idle_periods < PERIODS);
+    let nodes = catalogue.leading_nodes().count().max(1);
+    let all = total(loads.logs.values().map(|log| log.steady_rate));
+    let mean = all / wide(nodes);
+    let is_busy = loads.is_busy(all, nodes) && loads.idle_periods < PERIODS;
     let hot =
         loads.logs.iter().filter(|(_, load)| is_busy && load.steady_rate > mean.saturating_add(mean / 5));
     hot.map(|(log, load)| HotPartition {

@@ -78,6 +78,7 @@ pub(crate) fn local(
             changes.start.push((group, replica, start_as));
         }
     }
+
     for (group, replica) in running {
         let starts = changes.start.iter().any(|(starting, _, _)| starting == group);
         // The catalogue here may be too old to know this replica. Then the replica is not stopped.

@@ -89,6 +89,7 @@ fn run(mut planner: Planner<'_>) -> Vec<MetaCommand> {
             commands.push(command);
         }
     }
+
     commands.extend(planner.forgotten());
     if commands.is_empty() && planner.unsettled == 0 {
         commands.extend(planner.missing_group());
@@ -148,16 +149,19 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+
         // A group that was created while one of its nodes was down starts once that node is up.
         // Other groups do not wait for it.
         let begins = |placement: &GroupPlacement| {
             if seeded!(RemoveNodeOfUnstartedGroup) {
                 return true;
             }
+
             let voters = voters_of(placement);
             let heard = voters.iter().filter(|node| alive.contains(node)).count();
             placement.reported.is_some() || heard.saturating_mul(2) > voters.len()
         };
+
         let moves = |(group, placement): &(GroupId, &GroupPlacement)| {
             !is_settled(placement)
                 && begins(placement)
@@ -193,6 +197,7 @@ impl<'a> Planner<'a> {
         if placement.reported.is_none() || self.catalogue.is_splitting(group) {
             return [None, None];
         }
+
         let want = target(group, placement.replication, &self.layout);
         if let Some(command) = self
             .missing_meta_replica(group, placement)
@@ -201,6 +206,7 @@ impl<'a> Planner<'a> {
         {
             return [Some(command), None];
         }
+
         // Draining replicas stay while no other node can take them, as when all remaining nodes are
         // down.
         let has_voters = self.staying(placement, Want::Voter).count() >= want.voters;
@@ -208,6 +214,7 @@ impl<'a> Planner<'a> {
         if settled && self.unsettled >= UNSETTLED_MAX {
             return [None, None];
         }
+
         let commands = match self.missing_learner(group, placement, want) {
             Some(command) => [Some(command), None],
             None => {
@@ -220,6 +227,7 @@ impl<'a> Planner<'a> {
                 [leaving, self.surplus(group, placement, want).or_else(spread).filter(|_| !waits)]
             }
         };
+
         if settled && commands.iter().any(Option::is_some) {
             self.unsettled = self.unsettled.saturating_add(1);
         }
@@ -265,12 +273,14 @@ impl<'a> Planner<'a> {
 
     /// Adds a voter in another zone, if one zone has more than its share.
     fn spread(&self, group: GroupId, placement: &GroupPlacement, want: Target) -> Option<MetaCommand> {
-        let (voters, share) = (self.voter_nodes(placement), self.share(group, want));
+        let voters = self.voter_nodes(placement);
+        let share = self.share(group, want);
         if voters.len() != want.voters
             || voters.iter().all(|node| self.layout.in_zone_of(*node, &voters) <= share)
         {
             return None;
         }
+
         let (node, fits) = self.next_voter(group, placement, share)?;
         fits.then_some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
     }
@@ -299,6 +309,7 @@ impl<'a> Planner<'a> {
         if group == GroupId::META || all >= want.voters.saturating_add(want.learners) {
             return None;
         }
+
         let node = self.free_node(group, placement)?;
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Learner })
     }
@@ -345,6 +356,7 @@ impl<'a> Planner<'a> {
         let (replica, known) = placement.wanted().find(stranded).filter(|_| group != GroupId::META)?;
         let is_successor =
             swaps_voters(want, &self.layout) || placement.replicas.values().any(|one| one.want == Want::Gone);
+
         if known.want == Want::Voter && self.is_active(known.node) && is_successor {
             return self.instead_of_stranded(group, placement, want, known.node);
         }
@@ -366,6 +378,7 @@ impl<'a> Planner<'a> {
         if others.len() >= want.voters {
             return None;
         }
+
         let share = self.share(group, want);
         let fits = |node: &NodeId| self.layout.in_zone_of(*node, &others) < share;
         let voters = &placement.reported.as_ref()?.voters;
@@ -376,6 +389,7 @@ impl<'a> Planner<'a> {
                 && (self.alive.contains(&replica.node) || self.is_active(replica.node))
                 && !self.catalogue.is_lost(group, *id)
         });
+
         let able = self.free_nodes(group, placement).filter(|node| fits(node) || !still_votes);
         let node = able.min_by_key(|node| (!fits(node), self.rank(group, *node)))?;
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
@@ -405,23 +419,28 @@ impl<'a> Planner<'a> {
         let most = |(id, replica): &(ReplicaId, &Replica)| {
             (!self.alive.contains(&replica.node), Some(*id) == moving, self.weight(replica.node))
         };
+
         if voters.len() > want.voters {
-            let (nodes, share) = (self.voter_nodes(placement), self.share(group, want));
+            let nodes = self.voter_nodes(placement);
+            let share = self.share(group, want);
             let (id, replica) = voters.iter().max_by_key(|voter| {
                 let (id, Replica { node, .. }) = voter;
                 let is_stranded = !reported.voters.contains(id) && !self.alive.contains(node);
                 (is_stranded, self.layout.in_zone_of(*node, &nodes) > share, most(voter))
             })?;
             let rest_counts = voters.iter().all(|(other, _)| other == id || reported.voters.contains(other));
+
             if !rest_counts && !swaps_voters(want, &self.layout) {
                 return None;
             }
+
             return Some(if learners < want.learners {
                 MetaCommand::PlaceReplica { group, node: replica.node, want: Want::Learner }
             } else {
                 MetaCommand::RetireReplica { group, replica: *id }
             });
         }
+
         let surplus = self.staying(placement, Want::Learner).max_by_key(most)?;
         (group != GroupId::META && learners > want.learners && voters.len() >= want.voters)
             .then_some(MetaCommand::RetireReplica { group, replica: surplus.0 })
@@ -443,13 +462,16 @@ impl<'a> Planner<'a> {
                 .and_modify(|count| *count = count.saturating_add(1))
                 .or_insert(1);
         }
+
         let all = kinds.values().fold(1_usize, |sum, count| sum.saturating_add(*count));
         if all >= items(GROUPS_MAX) {
             return None;
         }
+
         let group = self.catalogue.next_group();
         let mut nodes: Vec<NodeId> = self.load.keys().copied().filter(|node| self.can_take(*node)).collect();
         nodes.sort_by_key(|node| self.weight(*node));
+
         let possible = |replication: &Replication| match replication {
             Replication::Auto => true,
             Replication::Fixed(copies) => items(*copies) <= self.layout.nodes(),

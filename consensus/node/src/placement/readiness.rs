@@ -139,6 +139,7 @@ pub(crate) fn replicas_ready<S: Borrow<GroupStatus>>(
     let reports: BTreeMap<(GroupId, ReplicaId), &LeaderReport> =
         reports.iter().map(|report| ((report.group, report.replica), report)).collect();
     let mut found = Vec::new();
+
     for (group, placement) in catalogue.groups() {
         let wanted = catalogue.replica_on(group, own.node, own.incarnation);
         let wanted = wanted.filter(|replica| is_needed(catalogue, group, placement, *replica));
@@ -149,6 +150,7 @@ pub(crate) fn replicas_ready<S: Borrow<GroupStatus>>(
         let report = reports.get(&(group, replica)).copied();
         let voter = placement.replicas.get(&replica).is_some_and(|known| known.want != Want::Learner);
         let held = status.map_or(RaftIndex::ZERO, |status| status.applied.min(status.durable.index));
+
         found.push(ReplicaReadiness {
             group,
             replica,
@@ -173,6 +175,7 @@ fn missing(
     if seeded!(ReadyWithoutData) {
         return status.leader.is_none().then_some(Missing::NoLeader);
     }
+
     match report {
         // A blank replica is not a member yet and knows no leader.
         None if status.members.is_empty() && should_vote => Some(Missing::NotVoter),
@@ -212,6 +215,7 @@ fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, 
             || !catalogue.assigned_since_recovery(replica)
             || !placement.genesis.iter().all(|(first, _)| is_wanted(first));
     };
+
     let Some(own) = placement.replicas.get(&replica) else { return false };
     let is_there = |id: &ReplicaId, want: Want| match want {
         Want::Voter => reported.voters.contains(id),
@@ -221,12 +225,14 @@ fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, 
     if is_there(&replica, own.want) {
         return true;
     }
+
     let others = placement.wanted().filter(|(id, other)| *id != replica && is_there(id, other.want));
     let (voters, all) = others.fold((0_usize, 0_usize), |(voters, all), (_, other)| {
         (voters.saturating_add(usize::from(other.want == Want::Voter)), all.saturating_add(1))
     });
     let voters = voters.saturating_add(swapped_voters(catalogue, group, placement).count());
     let target = target(group, placement.replication, &catalogue.zone_layout());
+
     match own.want {
         Want::Voter => {
             target.voters == 1 || (voters < target.voters && !only_grows(catalogue, group, placement))

@@ -94,19 +94,23 @@ pub(crate) fn coming_moves(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, load
     let mut loads = loads.clone();
     loads.nodes_change = false;
     loads.leaders.clear();
+
     let mut run = DryRun { ahead: catalogue.clone(), sizes: loads.of_groups(catalogue), moves: Vec::new() };
     for (group, placement) in catalogue.groups().filter(|(group, _)| !catalogue.is_group_lost(*group)) {
         run.add_running(group, placement, alive);
     }
+
     let mut led = BTreeSet::new();
     for _ in 0..ROUNDS_MAX {
         if carry_out(&mut run.ahead, catalogue.next_group()) {
             run.sizes = loads.of_groups(&run.ahead);
         }
+
         let mut commands = plan_by_load(&run.ahead, alive, &loads);
         if commands.is_empty() {
             commands = redundancy(&run.ahead, alive, &loads);
         }
+
         let for_balance = commands.is_empty();
         if for_balance {
             commands = balance(&run.ahead, alive, &loads);
@@ -114,6 +118,7 @@ pub(crate) fn coming_moves(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, load
         if commands.is_empty() {
             break;
         }
+
         for command in commands {
             if let MetaCommand::PreferLeaders(leaders) = &command {
                 led.extend(leaders.keys().copied());
@@ -124,18 +129,21 @@ pub(crate) fn coming_moves(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, load
             run.ahead.apply(command);
         }
     }
+
     let before = preferred_leaders(catalogue);
     for (group, to) in preferred_leaders(&run.ahead) {
         if led.contains(&group) && before.get(&group) != Some(&to) {
             run.add(group, MoveKind::Lead { to }, true);
         }
     }
+
     // These wait for space, a node or a repair. They are not done.
     for command in plan(&run.ahead, alive) {
         if let Some((group, kind)) = describe(&run.ahead, &command) {
             run.add(group, kind, false);
         }
     }
+
     for (group, copies) in misplaced_logs(&run.ahead).into_keys() {
         run.add(group, MoveKind::Replicate { copies }, false);
     }
@@ -158,11 +166,13 @@ impl DryRun {
     /// Adds the differences between the intended and the actual members of a group.
     fn add_running(&mut self, group: GroupId, placement: &GroupPlacement, alive: &BTreeSet<NodeId>) {
         let Some(reported) = &placement.reported else { return };
-        let (catalogue, mut kinds) = (&self.ahead, Vec::new());
+        let catalogue = &self.ahead;
+        let mut kinds = Vec::new();
         if let Some(plan) = catalogue.planned_split(group) {
             kinds
                 .push((MoveKind::Split { logs: plan.logs.len() }, plan.replication == placement.replication));
         }
+
         let moving = catalogue.moving_replica(group);
         let leaving =
             placement.replicas.iter().filter(|(id, one)| one.want == Want::Gone || Some(**id) == moving);
@@ -170,8 +180,10 @@ impl DryRun {
         let stays = |node: NodeId| {
             alive.contains(&node) && catalogue.member(node).is_some_and(|known| known.takes_part())
         };
+
         for (id, replica) in placement.wanted() {
-            let (node, votes) = (replica.node, reported.voters.contains(&id));
+            let node = replica.node;
+            let votes = reported.voters.contains(&id);
             if !reported.names(id) || replica.want == Want::Voter && !votes {
                 let from = leaving.next().filter(|from| *from != node);
                 kinds.push((MoveKind::Copy { to: node, from }, from.is_some_and(stays)));
@@ -179,8 +191,10 @@ impl DryRun {
                 kinds.push((MoveKind::Demote { node }, false));
             }
         }
+
         kinds.extend(leaving.map(|node| (MoveKind::Remove { node }, false)));
-        let (first, advances) = (self.moves.len(), !waits_for_node(catalogue, group, alive));
+        let first = self.moves.len();
+        let advances = !waits_for_node(catalogue, group, alive);
         kinds.into_iter().for_each(|(kind, for_balance)| self.add(group, kind, for_balance));
         self.moves.iter_mut().skip(first).for_each(|running| running.under_way = advances);
     }
@@ -198,11 +212,13 @@ pub(super) fn carry_out(catalogue: &mut Catalogue, made: GroupId) -> bool {
             .collect();
         Some(MetaCommand::ReportSplit { group, split: Split { plan, entry: EntryId::default(), voters } })
     };
+
     let splits: Vec<MetaCommand> = catalogue.groups().filter_map(split).collect();
     let has_split = !splits.is_empty();
     for report in splits {
         catalogue.apply(report);
     }
+
     let members = |(group, placement): (GroupId, &GroupPlacement)| {
         let reported = placement.reported.as_ref().map(|reported| reported.index);
         let reported = reported.or_else(|| (group >= made).then_some(RaftIndex::ZERO))?;
@@ -210,9 +226,11 @@ pub(super) fn carry_out(catalogue: &mut Catalogue, made: GroupId) -> bool {
             placement.wanted().filter(|(_, replica)| replica.want == kind).map(|(id, _)| id).collect()
         };
         let index = RaftIndex(reported.get().saturating_add(1));
-        let (voters, learners) = (of_kind(Want::Voter), of_kind(Want::Learner));
+        let voters = of_kind(Want::Voter);
+        let learners = of_kind(Want::Learner);
         Some(MetaCommand::ReportMembers { group, index, voters, outgoing: Vec::new(), learners })
     };
+
     let changing =
         catalogue.groups().filter(|(group, one)| !one.is_settled() || catalogue.awaits_first_leader(*group));
     let reports: Vec<MetaCommand> = changing.filter_map(members).collect();

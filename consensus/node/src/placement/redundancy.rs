@@ -23,6 +23,7 @@ pub(super) fn redundancy(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads:
     if misplaced.is_empty() && loads.dead.is_empty() {
         return Vec::new();
     }
+
     let mut round = Round::new(catalogue, alive, loads);
     round.commands.extend(round.meta_successor());
     for group in round.resting.clone() {
@@ -30,6 +31,7 @@ pub(super) fn redundancy(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads:
             round.move_replica(group, from, to);
         }
     }
+
     let mut unfit = BTreeMap::new();
     for ((group, copies), logs) in misplaced {
         if !unfit.entry(copies).or_insert_with(|| catalogue.groups_unfit_for(copies)).contains(&group) {
@@ -112,8 +114,10 @@ impl Round<'_> {
         else {
             return;
         };
-        let (voters, mut nodes) = (known.voters.clone(), known.voters.clone());
-        let (complete, is_unfinished) = (voters_of(placement), !placement.is_settled());
+        let voters = known.voters.clone();
+        let mut nodes = known.voters.clone();
+        let complete = voters_of(placement);
+        let is_unfinished = !placement.is_settled();
         let may_begin = if items(copies) < voters.len() {
             // A report from before a split names the damage of these logs under an ancestor.
             let owners = || self.catalogue.ancestors(group).map(|parent| parent.group).chain([group]);
@@ -134,6 +138,7 @@ impl Round<'_> {
         } else {
             is_unfinished || self.may_copy(group)
         };
+
         let staying: BTreeSet<_> = nodes.iter().filter_map(|node| Some(placement.on(*node)?.0)).collect();
         if may_begin && self.catalogue.may_set_replication(group, copies, &staying) {
             voters

@@ -70,6 +70,7 @@ pub fn refuse_drain(catalogue: &Catalogue, node: NodeId, alive: &BTreeSet<NodeId
     if catalogue.node_state(node).is_none_or(|state| state == NodeState::Removed) {
         return Some(RemovalRefusal::Unknown { node });
     }
+
     let has_other = catalogue.leading_nodes().any(|other| other != node && alive.contains(&other));
     (!has_other).then_some(RemovalRefusal::LastLeader { node })
 }
@@ -89,12 +90,14 @@ pub fn refuse_replicas(
             .filter(|_| !disk.is_full),
         None => Some(u64::MAX),
     };
+
     let active = catalogue.members().filter(|(_, known)| known.takes_part());
     let mut space: Vec<(Option<u64>, NodeId)> = active.map(|(node, _)| (free(node), node)).collect();
     for group in channel.groups.iter().copied().collect::<BTreeSet<_>>() {
         let placement = catalogue.group(group).filter(|_| items(copies) <= space.len())?;
         let bytes = total(channel.logs_on(group).filter_map(|log| Some(loads.logs.get(&log)?.bytes)));
         space.sort_unstable();
+
         let others = space.iter_mut().rev().filter(|(_, node)| placement.on(*node).is_none());
         for (left, _) in others.take(items(copies).saturating_sub(placement.wanted().count())) {
             *left = left.and_then(|left| left.checked_sub(bytes));
@@ -135,16 +138,19 @@ pub fn refuse_removal(
         Some(NodeState::Draining | NodeState::Removed) => return None,
         Some(NodeState::Joining | NodeState::Active) => {}
     }
+
     let staying = catalogue.members().filter(|(id, known)| *id != node && known.takes_part());
     let left: BTreeSet<NodeId> = staying.map(|(id, _)| id).collect();
     if left.is_empty() {
         return Some(RemovalRefusal::LastNode { node });
     }
+
     let left_alive = left.intersection(alive).count();
     if let Some((channel, copies)) = catalogue.asks_for_more(left.len()) {
         let channel = channel.name.clone();
         return Some(RemovalRefusal::TooFewNodes { channel, copies, nodes: left.len() });
     }
+
     let layout = catalogue.zone_layout().without(node);
     for (group, placement) in catalogue.groups() {
         if placement.on(node).is_none() {
@@ -153,16 +159,19 @@ pub fn refuse_removal(
         if placement.reported.is_none() && seeded!(RemoveNodeOfUnstartedGroup) {
             continue;
         }
+
         let voters = voters_of(placement);
         let heard = voters.iter().filter(|node| alive.contains(node)).count();
         let voters = voters.len();
         if heard.saturating_mul(2) <= voters {
             return Some(RemovalRefusal::NoQuorum { group, alive: heard, voters });
         }
+
         let voters = target(group, placement.replication, &layout).voters;
         if left_alive.saturating_mul(2) <= voters {
             return Some(RemovalRefusal::WouldLoseQuorum { group, node, voters, alive: left_alive });
         }
+
         let is_leaving = |other: NodeId| {
             placement.on(other).is_none()
                 && placement.replicas.values().any(|one| one.node == other && one.want == Want::Gone)

@@ -50,6 +50,7 @@ impl<'a> Round<'a> {
             shares.groups.get(id).is_some_and(|group| group.nodes.iter().all(works))
                 && !waits_for_node(catalogue, *id, alive)
         });
+
         let zones = catalogue.zone_layout();
         Self { catalogue, loads, shares, nodes, resting, changing, commands: Vec::new(), zones, splits: 0 }
     }

@@ -81,6 +81,7 @@ impl Measures {
             live().filter(|one| one.groups.len() >= 4 * nodes && may_spread(catalogue.copies(one)));
         let widest: BTreeSet<_> = wide_ones.map(|one| (Reverse(one.partitions()), one.generation)).collect();
         let mut sums = Vec::new();
+
         sums.extend(loads.is_busy(rate, nodes).then_some((Measure::Rate, rate)));
         sums.extend(
             (partitions >= 2 * nodes && may_spread(AUTO_COPIES))
@@ -142,13 +143,16 @@ impl Measures {
         let mut logs: Vec<(Weight, Log)> = whole.logs.iter().map(|log| (self.weigh(&[*log]), *log)).collect();
         logs.sort_by_cached_key(|(weight, _)| Reverse(weight.iter().sum::<i64>()));
         // What stays, minus what leaves.
-        let (mut difference, mut leaving) = (vec![0_i64; self.sums.len()], Vec::new());
+        let mut difference = vec![0_i64; self.sums.len()];
+        let mut leaving = Vec::new();
+
         for (dealt, (weight, log)) in logs.into_iter().enumerate() {
             let lead: i64 = weight.iter().zip(&difference).map(|(own, difference)| own * difference).sum();
             let leaves = lead > 0 || lead == 0 && 2 * leaving.len() < dealt;
             difference.iter_mut().zip(weight).for_each(|(sum, own)| *sum += if leaves { -own } else { own });
             leaving.extend(leaves.then_some(log));
         }
+
         leaving.sort_unstable_by_key(|log| log.id);
         (!leaving.is_empty()).then(|| self.part(leaving))
     }
@@ -203,6 +207,7 @@ impl Tally {
             };
             measures.iter().zip(&sums).map(share).collect()
         };
+
         let mut tally = Self(sizes.iter().map(|(node, size)| (*node, shares(*size))).collect());
         held.iter().for_each(|(node, weight)| tally.add(*node, weight, 1));
         tally
@@ -243,7 +248,8 @@ impl Tally {
     /// Whether one of the nodes is beyond its tolerance, and the shift brings both clearly closer together in that measure.
     pub(super) fn needs_shift(&self, from: NodeId, to: NodeId, weight: &[i64]) -> bool {
         self.of(from).iter().zip(self.of(to)).zip(weight).any(|((from, to), own)| {
-            let (gap, tolerance) = (from.excess - to.excess, from.tolerance.min(to.tolerance));
+            let gap = from.excess - to.excess;
+            let tolerance = from.tolerance.min(to.tolerance);
             let is_due = from.excess > from.tolerance && gap > tolerance / 3
                 || to.excess < -to.tolerance && gap > tolerance;
             is_due && *own > tolerance / 16 && gap - own > tolerance.max(*own) / 8
@@ -363,7 +369,9 @@ impl Shares {
 /// The sizes of the disks, unless they are about equal. An unknown one counts as the mean.
 fn disk_sizes(loads: &Loads, nodes: &BTreeMap<NodeId, u64>) -> Option<BTreeMap<NodeId, u64>> {
     let known = || nodes.keys().filter_map(|node| loads.sizes.get(node)).copied();
-    let (smallest, largest, mean) = (known().min()?, known().max()?, total(known()) / wide(known().count()));
+    let smallest = known().min()?;
+    let largest = known().max()?;
+    let mean = total(known()) / wide(known().count());
     let sizes = nodes.keys().map(|node| (*node, loads.sizes.get(node).copied().unwrap_or(mean)));
     (smallest < largest / 4 * 3).then(|| sizes.collect())
 }
@@ -380,6 +388,7 @@ fn groups(catalogue: &Catalogue, loads: &Loads, measures: &Measures) -> BTreeMap
             known.next_if(|(log, _)| **log == id).map_or((0, 0), |(_, load)| (load.steady_rate, load.bytes));
         logs.entry(group).or_default().push(Log { id, rate, bytes });
     }
+
     let preferred = preferred_leaders(catalogue);
     let mut groups = BTreeMap::new();
     for (group, placement) in

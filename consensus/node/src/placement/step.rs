@@ -54,6 +54,7 @@ pub fn next_step(catalogue: &Catalogue, status: &GroupStatus, hands_back: impl F
     if status.members.is_joint() {
         return Step::Change(MemberChange::default());
     }
+
     let view = View::new(catalogue, placement, status);
     if let Some(report) = view.report(group, catalogue.awaits_first_leader(group)) {
         return if status.members_kept { Step::Report(report) } else { Step::Wait };
@@ -85,6 +86,7 @@ impl<'a> View<'a> {
         let is_active = |node| catalogue.node_state(node) == Some(NodeState::Active);
         let staying = placement.wanted().filter(|(_, one)| one.want == Want::Voter && is_active(one.node));
         let shrinks = swaps_voters(target, &layout) && staying.count() > target.voters;
+
         Self {
             catalogue,
             placement,
@@ -101,10 +103,12 @@ impl<'a> View<'a> {
             replicas.sort_unstable();
             replicas
         };
-        let (voters, learners) = (sorted(&members.voters), sorted(&members.learners));
+        let voters = sorted(&members.voters);
+        let learners = sorted(&members.learners);
         let known = self.placement.reported.as_ref().is_some_and(|reported| {
             reported.voters == voters && reported.learners == learners && reported.outgoing.is_empty()
         });
+
         // Also report a replica that has left while the catalogue still lists it as leaving.
         let pending = self
             .placement
@@ -130,6 +134,7 @@ impl<'a> View<'a> {
         if let Some(replica) = members.learners.iter().find(|learner| self.gone.contains(learner)) {
             return Some(Step::Change(MemberChange { remove: vec![*replica], ..MemberChange::default() }));
         }
+
         let comes = |(id, incarnation): (ReplicaId, _)| !members.contains(id) && incarnation != UNBOUND;
         let mut wanted = self.placement.wanted();
         let (id, replica) = wanted.find(|(id, replica)| comes((*id, replica.incarnation)))?;
@@ -147,16 +152,19 @@ impl<'a> View<'a> {
         if promised.is_empty() && demote.is_empty() && remove.is_empty() {
             return None;
         }
+
         let own = self.status.replica;
         let leaves = remove.contains(&own) || demote.contains(&own);
         if let Some(to) = self.successor(hands_back).filter(|_| leaves) {
             return Some(Step::HandOver(to));
         }
+
         let ready: Vec<ReplicaId> = promised.iter().copied().filter(|id| self.is_ready(*id)).collect();
         let mut change = MemberChange { add: Vec::new(), promote: ready, demote, remove };
         // If only some voters can leave now, those with a successor in their zone go first.
         let zone = |id: &ReplicaId| members.node_of(*id).and_then(|node| self.catalogue.zone_of(node));
         change.remove.sort_by_key(|id| change.promote.iter().all(|new| zone(new) != zone(id)));
+
         if leaves {
             // No other voter can lead yet, so promote one first. Remove only as many of the others
             // as are promoted.
@@ -168,6 +176,7 @@ impl<'a> View<'a> {
         } else if self.is_provisional && self.voters_after(&change).is_multiple_of(2) {
             change.promote.pop();
         }
+
         let nothing = change.is_empty() || self.shrinks_too_early(&change);
         Some(if nothing || !self.keeps_quorum(&change) { Step::Wait } else { Step::Change(change) })
     }

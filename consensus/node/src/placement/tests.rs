@@ -32,8 +32,10 @@ fn rebalance(catalogue: &Catalogue, alive: &BTreeSet<NodeId>) -> Vec<String> {
 #[test]
 fn a_leaving_voter_stays_if_its_successor_fails() {
     for seed in 1..10 {
-        let (mut model, group) = (Model::new(5, 1, seed * 2), GroupId(1));
+        let mut model = Model::new(5, 1, seed * 2);
+        let group = GroupId(1);
         model.settle();
+
         let before = model.voters(group);
         model.apply(MetaCommand::DrainNode { node: *before.last().unwrap() });
         for _ in 0..2 {
@@ -46,6 +48,7 @@ fn a_leaving_voter_stays_if_its_successor_fails() {
             };
             model.apply(plan(&model.catalogue, &model.alive).into_iter().find(is_of_group).unwrap());
         }
+
         let successor = model.catalogue.group(group).unwrap().wanted().last().unwrap().1.node;
         model.alive.remove(&successor);
         for _ in 0..600 {
@@ -66,6 +69,7 @@ fn one_node_becomes_three() {
     model.settle();
     assert_eq!(model.voters(GroupId(1)), nodes([0]), "two voters are worse than one");
     assert_eq!(model.learners(GroupId(1)), nodes([1]));
+
     model.join(NodeId(2));
     model.settle();
     for group in [GroupId::META, GroupId(1), GroupId(2)] {
@@ -89,6 +93,7 @@ fn a_group_that_grows_from_one_voter_to_three_never_has_two() {
                 assert_ne!(model.voters(group).len(), 2, "group {group}, seed {seed}");
             }
         }
+
         model.settle();
         assert_eq!(model.voters(GroupId(1)), nodes([0, 1, 2]));
     }
@@ -105,10 +110,12 @@ fn three_nodes_become_one() {
         model.settle();
         assert_eq!(model.catalogue.node_state(node), Some(NodeState::Removed));
     }
+
     for group in [GroupId::META, GroupId(1), GroupId(2)] {
         assert_eq!(model.voters(group), nodes([1]), "group {group}");
         assert_eq!(model.learners(group), nodes([]));
     }
+
     let last = refuse_removal(&model.catalogue, NodeId(1), &model.alive);
     assert_eq!(last, Some(RemovalRefusal::LastNode { node: NodeId(1) }));
 }
@@ -124,6 +131,7 @@ fn a_leaving_leader_removes_no_voter_before_its_replacement_votes() {
         for node in [3, 4].map(NodeId) {
             model.apply(MetaCommand::DrainNode { node });
         }
+
         for _ in 0..60 {
             model.step();
             for group in [GroupId(1), GroupId(2), GroupId(3)] {
@@ -168,6 +176,7 @@ fn drained_replicas_stay_while_no_node_can_take_them() {
     for node in voters.iter().copied() {
         model.apply(MetaCommand::DrainNode { node });
     }
+
     model.settle();
     assert_eq!(model.voters(GroupId::META), voters);
     model.revive_all();
@@ -195,9 +204,10 @@ fn a_drained_node_leaves_the_meta_group_last() {
 /// A drain can be cancelled until the node has only its replica of the meta group.
 #[test]
 fn a_drain_can_be_cancelled_until_the_node_is_empty() {
-    let (drain, keep) =
-        (MetaCommand::DrainNode { node: NodeId(2) }, MetaCommand::KeepNode { node: NodeId(2) });
-    let (mut kept, mut too_late) = (0, 0);
+    let drain = MetaCommand::DrainNode { node: NodeId(2) };
+    let keep = MetaCommand::KeepNode { node: NodeId(2) };
+    let mut kept = 0;
+    let mut too_late = 0;
     for steps in (0..400).step_by(sized(25, 5)) {
         let mut model = Model::new(4, 4, 9);
         model.settle();
@@ -205,11 +215,13 @@ fn a_drain_can_be_cancelled_until_the_node_is_empty() {
         model.apply(drain.clone());
         (0..steps).for_each(|_| model.step());
         model.apply(keep.clone());
+
         let state = model.catalogue.node_state(NodeId(2));
         model.apply(keep.clone());
         assert_eq!(model.catalogue.node_state(NodeId(2)), state, "repeated");
         model.settle();
         model.check_settled();
+
         if state == Some(NodeState::Active) {
             kept += 1;
             assert_eq!(model.spread(), before);
@@ -242,6 +254,7 @@ fn a_failed_node_is_replaced_only_when_it_is_removed() {
     model.settle();
     assert_eq!(model.voters(GroupId(1)), held);
     assert_eq!(refuse_removal(&model.catalogue, dead, &model.alive), None);
+
     model.apply(MetaCommand::DrainNode { node: dead });
     model.settle();
     let others: BTreeSet<NodeId> = model.alive.clone();
@@ -257,6 +270,7 @@ fn copies_are_fewer_than_nodes_and_evenly_spread() {
     assert_eq!(model.voters(GroupId::META).len(), 5);
     assert_eq!(model.spread(), [6, 6, 6, 6, 6]);
     model.join(NodeId(5));
+
     let words = rebalance(&model.catalogue, &model.alive);
     model.settle();
     assert_eq!(model.spread(), [5, 5, 5, 5, 5, 5]);
@@ -288,14 +302,17 @@ fn a_growing_cluster_gets_more_groups_and_every_node_leads_one() {
         let words = rebalance(&model.catalogue, &model.alive);
         let before = model.catalogue.data_groups().count();
         model.settle();
+
         let groups = model.catalogue.data_groups().count();
         assert_eq!(groups, before.max(usize::try_from(node).unwrap() + 1));
         let made = words.iter().filter(|line| line.contains("create it for new channels")).count();
         assert_eq!(made, groups - before, "the dry run lists them: {words:#?}");
+
         let leaders = preferred_leaders(&model.catalogue);
         let led = |node| leaders.values().filter(|leader| **leader == node).count();
         let led: Vec<usize> = (0..=node).map(|node| led(NodeId(node))).collect();
-        let (most, least) = (led.iter().max().unwrap(), led.iter().min().unwrap());
+        let most = led.iter().max().unwrap();
+        let least = led.iter().min().unwrap();
         // With two nodes, only one has voters.
         assert!(node == 1 || (*least >= 1 && most - least <= 1), "{led:?}");
     }
@@ -321,17 +338,20 @@ fn fixed_copies_are_kept() {
         replicas: Some(3),
         segment_bytes: 1 << 20,
     };
+
     model.apply(create(GroupId(4), 1));
     model.apply(create(GroupId(5), 3));
     assert_eq!(refuse_removal(&model.catalogue, NodeId(1), &model.alive), None, "no channel needs it yet");
     model.apply(MetaCommand::create(vec![channel]));
     model.settle();
     assert_eq!(model.voters(GroupId(4)), nodes([0]));
+
     let refused = refuse_removal(&model.catalogue, NodeId(1), &model.alive);
     assert!(matches!(refused, Some(RemovalRefusal::TooFewNodes { copies: 3, nodes: 2, .. })), "{refused:?}");
     model.join(NodeId(3));
     model.settle();
     assert_eq!(refuse_removal(&model.catalogue, NodeId(0), &model.alive), None);
+
     model.apply(MetaCommand::DrainNode { node: NodeId(0) });
     model.settle();
     assert_eq!(model.voters(GroupId(4)).len(), 1);
@@ -346,12 +366,14 @@ fn a_removal_that_would_lose_a_quorum_is_refused() {
     model.alive = nodes([0, 1]);
     assert_eq!(refuse_removal(&model.catalogue, NodeId(2), &model.alive), None, "it has failed");
     model.alive = nodes([0]);
+
     let refused = refuse_removal(&model.catalogue, NodeId(2), &model.alive);
     assert!(matches!(refused, Some(RemovalRefusal::NoQuorum { alive: 1, voters: 3, .. })), "{refused:?}");
     let mut model = Model::new(4, 1, 5);
     model.settle();
     model.alive = nodes([0, 1, 2]);
     assert_eq!(refuse_removal(&model.catalogue, NodeId(0), &model.alive), None);
+
     let unknown = NodeId(77);
     let refused = refuse_removal(&model.catalogue, unknown, &model.alive);
     assert_eq!(refused, Some(RemovalRefusal::Unknown { node: unknown }));
@@ -364,7 +386,9 @@ fn a_group_that_never_started_keeps_its_failed_node() {
     let mut model = Model::new(3, 3, 5);
     model.settle();
     model.alive = nodes([0, 1]);
-    let (group, replication) = (GroupId(4), Replication::fixed(1));
+
+    let group = GroupId(4);
+    let replication = Replication::fixed(1);
     model.apply(MetaCommand::CreateGroup { group, replication, nodes: vec![NodeId(2)] });
     let refused = refuse_removal(&model.catalogue, NodeId(2), &model.alive);
     assert!(matches!(refused, Some(RemovalRefusal::NoQuorum { alive: 0, voters: 1, .. })), "{refused:?}");
@@ -413,19 +437,23 @@ fn a_node_runs_the_replicas_of_its_data_directory() {
     let all = local(&model.catalogue, NodeId(1), incarnation, &[].into());
     assert_eq!(all.start.len(), 4);
     assert!(all.start.iter().all(|(_, _, start_as)| *start_as == StartAs::Genesis));
+
     let running: std::collections::BTreeMap<_, _> =
         all.start.iter().map(|(group, replica, _)| (*group, *replica)).collect();
     let same = local(&model.catalogue, NodeId(1), incarnation, &running);
     assert_eq!(same, LocalChanges::default());
+
     let other = local(&model.catalogue, NodeId(1), Incarnation(999), &[].into());
     assert_eq!(other, LocalChanges::default(), "another directory has none of them");
     // The directory is lost: the new replicas start blank.
     model.wipe(NodeId(1));
+
     let incarnation = model.catalogue.member(NodeId(1)).unwrap().incarnation;
     let successors = local(&model.catalogue, NodeId(1), incarnation, &[].into());
     assert_eq!(successors.start.len(), 4);
     assert!(successors.start.iter().all(|(_, _, start_as)| *start_as == StartAs::Blank));
     assert!(successors.stop.is_empty());
+
     // Once the catalogue has dropped the old replicas, every node that still runs one stops it.
     model.settle();
     let stop = local(&model.catalogue, NodeId(1), Incarnation(999), &running).stop;
@@ -439,11 +467,13 @@ fn a_node_runs_the_replicas_of_its_data_directory() {
 fn a_replacement_starts_only_once_its_group_has_added_it() {
     let mut model = Model::new(3, 1, 5);
     model.settle();
-    let (node, group) = (NodeId(1), GroupId(1));
+    let node = NodeId(1);
+    let group = GroupId(1);
     let incarnation = model.catalogue.member(node).unwrap().incarnation;
     let lost = model.catalogue.replica_on(group, node, incarnation).unwrap();
     let running = [(group, lost)].into();
     model.apply(MetaCommand::ReplaceReplica { group, lost });
+
     let successor = model.catalogue.replica_on(group, node, incarnation).unwrap();
     assert!(successor > lost);
     let starts = |model: &Model| {
@@ -465,15 +495,19 @@ fn a_replacement_that_starts_early_is_caught() {
 /// waits until its group has added it.
 #[test]
 fn a_replica_that_never_registered_stays_until_its_group_has_the_next_one() {
-    let (group, node, incarnation) = (GroupId::META, NodeId(1), Incarnation(7));
+    let group = GroupId::META;
+    let node = NodeId(1);
+    let incarnation = Incarnation(7);
     let mut catalogue = Catalogue::genesis(&[], &[NodeId(0), node, NodeId(2)]);
     let first = catalogue.group(group).unwrap().on(node).unwrap().0;
     let record = NodeRecord { incarnation, ..Model::new(3, 1, 5).record(node) };
     assert_eq!(catalogue.apply(MetaCommand::JoinNode(record)), Outcome::NodeRegistered);
     assert_eq!(may_start(&catalogue, group, node, incarnation), None);
+
     let next = catalogue.replica_on(group, node, incarnation).unwrap();
     assert!(next > first);
-    let (voters, learners) = (vec![ReplicaId(1), first, ReplicaId(3)], vec![next]);
+    let voters = vec![ReplicaId(1), first, ReplicaId(3)];
+    let learners = vec![next];
     let members =
         MetaCommand::ReportMembers { group, index: RaftIndex(9), voters, outgoing: vec![], learners };
     catalogue.apply(members);

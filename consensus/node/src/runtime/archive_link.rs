@@ -153,13 +153,15 @@ pub(crate) struct Noted(BTreeMap<GroupId, VecDeque<(u64, Duration, Checkpoint)>>
 impl Noted {
     /// Keeps `state`, unless the backup has one already: a repeated request may arrive after the barrier has ended.
     pub(super) fn keep(&mut self, token: u64, now: Duration, state: Checkpoint) -> EntryId {
-        let (kept, at) = (self.0.entry(state.group).or_default(), state.applied);
+        let kept = self.0.entry(state.group).or_default();
+        let at = state.applied;
         if let Some((.., first)) = kept.iter().find(|(of, ..)| *of == token) {
             return first.applied;
         }
         if kept.len() >= NOTED_MAX {
             kept.pop_front();
         }
+
         kept.push_back((token, now, state));
         at
     }
@@ -221,7 +223,12 @@ impl ArchiveLink {
         let (backups, requests) = mpsc::channel(REQUESTS_MAX);
         let lag_max = config.segment_age.saturating_add(UPLOAD_TIME.max(config.segment_age / 4));
         let requests = Mutex::new(Some(requests));
-        let (archive, reader, state, noted, leases, contents) = Default::default();
+        let archive = Default::default();
+        let reader = Default::default();
+        let state = Default::default();
+        let noted = Default::default();
+        let leases = Default::default();
+        let contents = Default::default();
         Arc::new(Self { config, archive, reader, backups, requests, lag_max, state, noted, leases, contents })
     }
 

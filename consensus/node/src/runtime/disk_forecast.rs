@@ -48,15 +48,19 @@ impl DiskForecast {
     fn of_window(&self, part: usize, free: u64) -> Option<Duration> {
         // `Duration::MAX` without growth.
         let full_in = |end: &(Duration, u64), start: &(Duration, u64)| {
-            let (took, fallen) = (end.0.saturating_sub(start.0), start.1.saturating_sub(end.1));
+            let took = end.0.saturating_sub(start.0);
+            let fallen = start.1.saturating_sub(end.1);
             let seconds = (u128::from(free) * u128::from(took.as_secs())).checked_div(fallen.into());
             seconds.and_then(|seconds| seconds.try_into().ok()).map_or(Duration::MAX, Duration::from_secs)
         };
+
         let borders = || self.samples.iter().rev().step_by(part);
-        let (newest, oldest) = (borders().next()?, borders().nth(PARTS)?);
+        let newest = borders().next()?;
+        let oldest = borders().nth(PARTS)?;
         let parts = borders().zip(borders().skip(1)).take(PARTS);
         let mut of_parts: Vec<Duration> = parts.map(|(end, start)| full_in(end, start)).collect();
         of_parts.sort_unstable();
+
         let forecast = full_in(newest, oldest).max(*of_parts.get(PARTS - 2)?);
         (forecast <= newest.0.saturating_sub(oldest.0).saturating_mul(REACH)).then_some(forecast)
     }

@@ -80,7 +80,8 @@ impl NodeHandle {
     /// Records that acknowledged records of `logs` are gone, or may be. Never waits. The same `key` is recorded once,
     /// also after an operator has acknowledged its loss. It must be one line of at most 255 bytes.
     pub fn note_loss(&self, key: impl Into<String>, text: impl Into<String>, logs: Vec<LogId>) {
-        let (key, catalogue) = (one_line(&key.into(), TEXT_BYTES_MAX), self.catalogue());
+        let key = one_line(&key.into(), TEXT_BYTES_MAX);
+        let catalogue = self.catalogue();
         if !catalogue.knows_loss(&key) {
             self.note(Topic::Loss { key, affected: catalogue.affected(logs) }, &text.into());
         }
@@ -93,7 +94,8 @@ impl NodeHandle {
     /// The cause of a change that `actor` asks this node for now. See [`MetaCommand::caused_by`].
     #[must_use]
     pub fn cause(&self, actor: Option<String>) -> Cause {
-        let (node, time) = (self.identity().node, self.append_time());
+        let node = self.identity().node;
+        let time = self.append_time();
         Cause { node, time, actor: actor_name(actor), reason: None, address: None }
     }
 
@@ -114,7 +116,8 @@ impl NodeHandle {
 
     /// Call it before the node registers.
     pub(super) fn note_start(&self, release: &str) {
-        let (identity, catalogue) = (self.identity(), self.catalogue());
+        let identity = self.identity();
+        let catalogue = self.catalogue();
         let is_known =
             catalogue.member(identity.node).is_some_and(|known| known.incarnation == identity.incarnation);
         let verb =
@@ -132,16 +135,20 @@ impl NodeHandle {
 
     /// Sends the notes of the outbox, for ever.
     pub(super) async fn send_notes(self) {
-        let (identity, outbox, mut pause) = (self.identity(), &self.shared.outbox, PAUSE.0);
+        let identity = self.identity();
+        let outbox = &self.shared.outbox;
+        let mut pause = PAUSE.0;
         let sender = Sender {
             node: identity.node,
             incarnation: identity.incarnation,
             boot_epoch: identity.boot_epoch,
         };
+
         loop {
             outbox.filled().await;
             // The catalogue refuses the notes of a start that it does not list.
             drop(self.watch_catalogue().wait_for(|catalogue| self.is_registered(catalogue)).await);
+
             let (first, notes) = outbox.oldest();
             let count = notes.len();
             match self.change_catalogue(MetaCommand::Record { sender, first, notes }, Duration::ZERO).await {
@@ -178,15 +185,19 @@ impl NodeHandle {
                 Ok(Ok(notes)) => break notes,
                 failed => tracing::warn!(?failed, "cannot read the file `losses`; trying again"),
             }
+
             self.shared.executor.sleep(PAUSE.1).await;
             notes = self.with_files(move |engine, _| unreported::read_or_assume(engine, now)).await;
         };
+
         if notes.is_empty() {
             return;
         }
+
         for note in &notes {
             self.shared.outbox.push(note.clone());
         }
+
         let is_recorded =
             |note: &Note| matches!(&note.topic, Topic::Loss { key, .. } if self.catalogue().knows_loss(key));
         let mut events = self.watch_events();
@@ -195,6 +206,7 @@ impl NodeHandle {
                 return;
             }
         }
+
         if let Ok(Err(error)) = self.with_files(|engine, _| unreported::remove(engine)).await {
             tracing::warn!(%error, "cannot remove the file of the recorded losses; the next start tries again");
         }

@@ -146,6 +146,7 @@ pub(super) fn wait_for_input<T>(inputs: &Receiver<T>, limit: Duration) -> bool {
     if limit.is_zero() {
         return !inputs.is_empty();
     }
+
     let mut select = Select::new();
     select.recv(inputs);
     select.ready_timeout(limit).is_ok()

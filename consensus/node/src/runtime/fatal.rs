@@ -103,6 +103,7 @@ impl SyncPolicy for TimedSyncs {
         if self.fatal.has_ended() {
             return Err(io::Error::other("the node has failed before"));
         }
+
         let begun = self.clock.now();
         let result = sync();
         match &result {

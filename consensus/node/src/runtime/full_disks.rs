@@ -92,10 +92,12 @@ impl FullDisks {
         let now = self.clock.now();
         let mut known = locked(&self.known);
         known.others.retain(|_, (_, notified_at)| now.saturating_sub(*notified_at) < NOTICE_VALID);
+
         let any_full = known.this_node.is_some() || !known.others.is_empty();
         self.any_full.store(any_full, Ordering::Relaxed);
         if !any_full {
-            (known.state_bytes, known.settling_bytes) = (0, 0);
+            known.state_bytes = 0;
+            known.settling_bytes = 0;
         }
         known
     }
@@ -113,6 +115,7 @@ impl FullDisks {
         let mut recent = locked(&self.recent_letters);
         let before = if now < recent.1 { recent.0 } else { 0 };
         let after = before.saturating_add(wide(bytes.saturating_add(ENTRY_BYTES)));
+
         // One batch may take all the space. Several leave most of it to the other leaders, which write to the same disks.
         let needed = if before == 0 { after } else { after.saturating_mul(4) };
         let fits = !self.leads_at(status, |fullness| fullness.letter_bytes() < needed);
@@ -170,6 +173,7 @@ impl FullDisks {
         if !self.any_full.load(Ordering::Relaxed) {
             return None;
         }
+
         let known = self.known();
         let of_other = known.others.get(&node).map(|(fullness, _)| *fullness);
         if node == self.here { known.this_node } else { of_other }
@@ -190,6 +194,7 @@ impl FullDisks {
         if !self.any_full.load(Ordering::Relaxed) {
             return false;
         }
+
         let has_space = |node: NodeId| !self.fullness(node).is_some_and(&is_too_full);
         let led = status.filter(|status| status.leader == Some(self.here));
         led.is_some_and(|status| !has_space(self.here) || !is_majority(&status.members, has_space))
@@ -200,6 +205,7 @@ impl FullDisks {
         if !self.refuses(status) {
             return true;
         }
+
         let mut known = self.known();
         let cost = bytes.saturating_add(ENTRY_BYTES);
         // Large entries leave space for small ones.
@@ -226,6 +232,7 @@ impl FullDisks {
         if !self.must_transfer(self.here, &status.members) {
             return None;
         }
+
         let mut able = status.peers.iter().filter(|peer| peer.active && peer.caught_up && !peer.learner);
         able.find(|peer| peer.node != self.here && !self.is_full(peer.node)).map(|peer| peer.node)
     }

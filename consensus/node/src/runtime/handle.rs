@@ -211,7 +211,8 @@ impl NodeHandle {
         pace: Pace,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (mut stopping, task) = (self.watch_stopping(), self.watchdog().watch(name, pace, task));
+        let mut stopping = self.watch_stopping();
+        let task = self.watchdog().watch(name, pace, task);
         let mut running = locked(&self.shared.running);
         let Some(Running { tasks, .. }) = running.as_mut() else { return };
         tasks.push(self.shared.executor.start(async move {
@@ -328,6 +329,7 @@ impl NodeHandle {
         if self.shared.confirmed.at().is_some() {
             return false;
         }
+
         let catalogue = self.catalogue();
         !self.is_registered(&catalogue) && !self.is_alone(&catalogue)
     }

@@ -62,6 +62,7 @@ pub(super) fn machines_with_a_batch(disk: &SimDisk) -> (Arc<Engine>, Machines) {
     for group in [GroupId::META, GROUP] {
         engine.write_checkpoint(&genesis_checkpoint(group, &[NodeId(0)], &[GROUP])).unwrap();
     }
+
     let mut machines = Machines::open(Arc::clone(&engine), &[GroupId::META, GROUP]).unwrap();
     let open = Command::OpenLogs { logs: vec![OpenLog::first(LOG, 1 << 20)] };
     let entries = vec![committed(2, open), append(3)];

@@ -112,11 +112,13 @@ impl Replicas {
                 None => self.restart(group, successor).await,
             };
         }
+
         self.halt(group).await?;
         let mut held = self.held(group, replica).await?;
         if held.log.replica.is_none() && held.checkpoint.is_none() && group != GroupId::META {
             held.checkpoint = self.first_checkpoint(group).await?;
         }
+
         let Beginning { named, first, start } = held.begin(group, replica, genesis);
         if let Some(named) = named {
             let engine = Arc::clone(&self.engine);
@@ -138,16 +140,20 @@ impl Replicas {
     }
 
     async fn run(&self, start: ReplicaStart) -> Result<(), ReplicaError> {
-        let (group, replica, blank) = (start.group, start.replica, start.is_blank());
+        let group = start.group;
+        let replica = start.replica;
+        let blank = start.is_blank();
         if let Some(halted) = self.closed_status(&start).await? {
             self.published.publish([halted]);
             return Ok(());
         }
+
         let halted = vouch(&start).err().map(|reason| GroupStatus::halted(group, replica, reason));
         if !blank {
             self.keep_logs_of_children(group).await?;
             self.open_logs(&start, halted.is_some()).await?;
         }
+
         // The core shows that too, but later. Meanwhile `resume` would take all replicas for running.
         self.published.publish(halted);
         tracing::info!(%group, %replica, blank, "starting a replica");
@@ -196,17 +202,20 @@ impl Replicas {
         if self.successor(group, replica).is_some() {
             return;
         }
-        let (digest, can_apply) =
-            (staged.digest, self.published.status(group).is_some_and(|status| status.halted.is_none()));
+
+        let digest = staged.digest;
+        let can_apply = self.published.status(group).is_some_and(|status| status.halted.is_none());
         let check =
             move |snapshots: Arc<SnapshotManager>| async move { Ok(snapshots.check_splits(group, digest)?) };
         if can_apply && let Err(reason) = self.snapshots.run(check).await {
             return tracing::warn!(%group, "cannot repair damaged segments yet: {reason}");
         }
+
         let put = async {
             self.transfer_leadership(group).await;
             self.halt(group).await?;
             self.wait_for_disk(group).await?;
+
             let held = self.held(group, replica).await?;
             if held.log.replica != Some(replica)
                 || held.log.install.is_some()
@@ -220,6 +229,7 @@ impl Replicas {
             }
             self.snapshots.run(move |snapshots| async move { snapshots.put_repair(&staged).await }).await
         };
+
         if let Err(reason) = put.await {
             tracing::warn!(%group, "cannot repair damaged segments yet: {reason}");
         }
@@ -233,6 +243,7 @@ impl Replicas {
         if !self.published.status(group).is_some_and(|status| leads(&status)) {
             return;
         }
+
         self.inbox.push_input(Input::TransferLeader { group, to: None });
         let shown = |statuses: &Statuses| statuses.iter().find(|status| status.group == group).cloned();
         let handed = async {
@@ -242,6 +253,7 @@ impl Replicas {
             let settled = |now: &Statuses| shown(now).is_none_or(|status| status.applied >= last);
             statuses.wait_for(settled).await.is_ok()
         };
+
         if self.executor.timeout(TRANSFER_MAX, handed).await.is_err() {
             tracing::warn!(%group, "leadership was not transferred in time; the other nodes elect a leader");
         }
@@ -298,7 +310,8 @@ impl Replicas {
     }
 
     async fn held(&self, group: GroupId, replica: ReplicaId) -> Result<Held, ReplicaError> {
-        let (engine, raft_log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log));
+        let engine = Arc::clone(&self.engine);
+        let raft_log = Arc::clone(&self.raft_log);
         let vote = self.votes.get(&group).copied();
         let load = move || Ok(Held::load(&engine, raft_log.as_ref(), vote.as_ref(), group, replica)?);
         self.blocking(load).await
@@ -317,7 +330,9 @@ impl Replicas {
         if !is_forgotten && self.held(group, replica).await.is_ok_and(may_run) {
             return Ok(None);
         }
-        let (engine, raft_log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log));
+
+        let engine = Arc::clone(&self.engine);
+        let raft_log = Arc::clone(&self.raft_log);
         self.blocking(move || Remains::of(&engine, Some(raft_log.as_ref()), &catalogue, group).map(Some))
             .await
     }

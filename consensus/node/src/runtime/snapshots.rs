@@ -238,7 +238,8 @@ impl SnapshotManager {
     }
 
     fn install(&self, install: &InstallSnapshot) -> Result<(), ReplicaError> {
-        let (group, index) = (install.group, install.mark.index);
+        let group = install.group;
+        let index = install.mark.index;
         let Open { engine, raft_log, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let before = logs_named(&engine, group);
         switch(&engine, raft_log.as_ref(), install, &before).map_err(|error| self.end_if_fatal(error))?;
@@ -314,7 +315,8 @@ impl BulkSource for SnapshotManager {
     fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
         let Open { engine, exports, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let SnapshotRequest { group, digest, part } = SnapshotRequest::decode(&request)?;
-        let (bandwidth, clock) = (Arc::clone(&self.bandwidth), Arc::clone(&self.clock));
+        let bandwidth = Arc::clone(&self.bandwidth);
+        let clock = Arc::clone(&self.clock);
         if let SnapshotPart::Copy { log, at } = part
             && let Some(copy) = engine.serve_copy(log, at)?
         {
@@ -422,6 +424,7 @@ impl SnapshotManager {
         if !locked(&self.exporting).insert(group) {
             return;
         }
+
         let offered = self.offer(group, at_least);
         locked(&self.exporting).remove(&group);
         match offered {
@@ -471,6 +474,7 @@ impl SnapshotManager {
         if checkpoint.applied.index < at_least {
             return Ok(false);
         }
+
         // From now on, a trim cannot delete a file that is about to be listed.
         let pin = engine.pin_checkpoint(&checkpoint);
         let cluster = engine.identity().cluster;
@@ -490,6 +494,7 @@ impl SnapshotManager {
                 built => break built?,
             }
         };
+
         let offer = exports.offer(manifest, Arc::new(pin));
         let offer = offer.ok_or_else(|| unavailable(group, "the limit for exported snapshots is reached"))?;
         tracing::info!(%group, snapshot = %offer.snapshot, "exported a snapshot");
@@ -534,6 +539,7 @@ impl SnapshotManager {
         if !staged_groups(engine.storage().as_ref(), engine.dir()).contains(&group) {
             return;
         }
+
         let unmarked = match raft_log.load(group).map_err(ReplicaError::from) {
             Ok(log) => log.install.is_none(),
             // The raft log of a removed replica may stay damaged.
@@ -541,10 +547,12 @@ impl SnapshotManager {
                 error.remedy() == Remedy::Replace && matches!(engine.oldest_checkpoint(group), Ok(None))
             }
         };
+
         let is_idle = |fetch: &Fetch| fetch.wanted.is_none() && fetch.pinned.is_none();
         if !unmarked || !locked(&self.fetches).get(&group).is_some_and(is_idle) {
             return;
         }
+
         match discard_staged(engine.storage(), engine.dir(), group) {
             Ok(()) => tracing::info!(%group, "removed the staged files of a cancelled snapshot"),
             Err(error) => {
@@ -657,10 +665,12 @@ impl SnapshotManager {
             Purpose::Repair(damaged) => damaged.clone(),
         };
         let _shown = self.transfers.begin(offer.group, damaged.first().map(|(log, _)| *log), offer.from);
+
         fetcher.distrust(damaged);
         if let Ok(Some(own)) = engine.load_checkpoint(offer.group) {
             fetcher.continue_from(own.newest);
         }
+
         drop(engine);
         let mut has_space = false;
         while self.is_wanted(&offer) {
@@ -669,10 +679,12 @@ impl SnapshotManager {
                 space::find(&engine, &offer, purpose, needed)?;
                 has_space = true;
             }
+
             self.transfers.advance(offer.group, fetcher.progress());
             if fetcher.settle_file().map_err(|error| self.end_if_fatal(error))? {
                 continue;
             }
+
             let connected: Vec<_> = transport.connected().iter().map(|peer| peer.node).collect();
             fetcher.ask_also(&connected);
             match fetcher.next_step().map_err(|error| self.end_if_fatal(error))? {

@@ -102,11 +102,13 @@ impl Wiring {
         config: &NodeConfig,
         memory: Memory,
     ) -> Self {
-        let (clock, executor) = (&config.clock, &config.executor);
+        let clock = &config.clock;
+        let executor = &config.executor;
         let published = Published::new(machines.catalogue(), absent);
         for (group, applied) in machines.all_applied() {
             published.set_applied(group, applied.index);
         }
+
         Self {
             published: Arc::new(published),
             inbox: Arc::new(Inbox::with_limit(Arc::clone(executor), config.tuning.input_bytes_max)),
@@ -129,17 +131,20 @@ pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<Node
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
     config.fatal.writes_buffers_of(&engine);
+
     let is_unreadable = raft_log::is_unreadable(raft_log.as_ref());
     let retired = retirement::is_noted(&engine)?.into();
     let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
     let keys = KeyStore::load(config);
     let wiring = Wiring::new(&machines, absent, identity.node, config, memory.clone());
+
     // The handle shows all replicas from the beginning, including those that did not start.
     wiring.published.publish(core.statuses());
     let readers = machines.readers();
     let this = Arc::new(OnceLock::new());
     let snapshots =
         SnapshotManager::new(Arc::clone(&engine), Arc::clone(&raft_log), wiring.snapshots(config));
+
     // The transport needs the catalogue before the first message. Otherwise it would treat nodes as
     // members that the catalogue does not list.
     let as_of = machines.applied(GroupId::META).map(|applied| applied.index).unwrap_or_default();
@@ -148,6 +153,7 @@ pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<Node
     if let Some(transport) = &transport {
         snapshots.connect(Arc::clone(transport));
     }
+
     let replicas =
         wiring.replicas(&config.executor, Arc::clone(&engine), Arc::clone(&raft_log), found, &snapshots);
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
@@ -191,9 +197,11 @@ pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<Node
         broker: Mutex::default(),
         running: Mutex::new(None),
     };
+
     let node = NodeHandle { shared: Arc::new(shared) };
     node.note_start(&config.addresses.version);
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
+
     let tasks = start_membership(&node, config, replicas, loss, reported);
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *locked(&node.shared.running) = Some(running);
@@ -214,7 +222,8 @@ fn start_membership(
     reports: mpsc::Receiver<MetaCommand>,
 ) -> Vec<oneshot::Receiver<()>> {
     let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
-    let (record, start) = (record(node.identity(), config), config.start.clone());
+    let record = record(node.identity(), config);
+    let start = config.start.clone();
     let registration =
         Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss, start };
     let transport = node.shared.transport.clone();
@@ -342,6 +351,7 @@ fn start_threads(
         bandwidth: Arc::clone(&snapshots.bandwidth),
         state: ApplyState::new(&config.tuning, &groups, config.clock.now()),
     };
+
     let log_reader = wiring.log_reader(&raft_log);
     let writer = Writer {
         inputs: wiring.writer.1.clone(),
@@ -355,6 +365,7 @@ fn start_threads(
         segments: Some((Arc::clone(&wiring.apply), engine)),
         delayed: None,
     };
+
     let raft = RaftThread {
         core,
         bundler,
@@ -373,6 +384,7 @@ fn start_threads(
         installs: VecDeque::new(),
         settling: BTreeSet::new(),
     };
+
     let start = |name, thread: Box<dyn NodeThread>| {
         let started = config.executor.spawn_thread(name, thread, &config.fatal);
         started.map_err(|source| StartError::Thread { name, source })
@@ -419,17 +431,20 @@ fn start_transport(
         full_disks: Arc::clone(&wiring.full_disks),
         time: Arc::clone(&wiring.time),
     });
+
     let bulk: Arc<dyn BulkSource> = Arc::<SnapshotManager>::clone(snapshots);
     let asks = Arc::new(Answers { node: Arc::clone(this) });
     if let Some(connector) = &config.connector {
         return Ok(Some(connector.connect(identity, directory, Receivers { events, bulk, asks })));
     }
+
     let Some(credentials) = config.credentials.clone() else {
         return match config.peers.keys().filter(|peer| **peer != config.node).count() {
             0 => Ok(None),
             peers => Err(StartError::NoCredentials { node: config.node, peers }),
         };
     };
+
     let settings = TransportConfig {
         listen: config.listen,
         hello: identity,

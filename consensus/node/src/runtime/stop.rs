@@ -56,6 +56,7 @@ impl NodeHandle {
         if leader != Some(here) {
             return Err(ProposeError::not_leader(group, leader));
         }
+
         let mut statuses = self.watch_statuses();
         let handed_over = |statuses: &Statuses| {
             let status = statuses.iter().find(|status| status.group == group);
@@ -90,10 +91,12 @@ impl NodeHandle {
                  other replicas are up to date"
             );
         }
+
         self.hand_over().await;
         if self.shared.published.stopping.send_replace(true) {
             return;
         }
+
         let (done, finished) = oneshot::channel();
         self.shared.apply.push(ApplyInput::Finish(done));
         if executor.timeout(LAST_CHECKPOINTS, finished).await.is_err() {
@@ -112,14 +115,17 @@ impl NodeHandle {
         let mut asked: BTreeMap<GroupId, (Term, Duration)> = BTreeMap::new();
         let handed_over = async {
             loop {
-                let (open, now) = (self.without_another_leader(&led), self.clock().now());
+                let open = self.without_another_leader(&led);
+                let now = self.clock().now();
                 if open.is_empty() {
                     return;
                 }
+
                 for status in open.iter().filter(|status| status.role == Role::Leader) {
                     // If all nodes stop, the transfer target may have stopped already. Then this
                     // node leads again, in a new term, and must request a new transfer.
-                    let (group, term) = (status.group, status.term);
+                    let group = status.group;
+                    let term = status.term;
                     let is_recent =
                         |(then, at): &(Term, Duration)| *then == term && now.saturating_sub(*at) < ASK_AGAIN;
                     if !asked.get(&group).is_some_and(is_recent) {
@@ -127,10 +133,12 @@ impl NodeHandle {
                         self.shared.inbox.push_input(Input::TransferLeader { group, to: None });
                     }
                 }
+
                 // The time limit is necessary, because a lost connection may change no status.
                 drop(self.shared.executor.timeout(CHECK_INTERVAL, statuses.changed()).await);
             }
         };
+
         if self.shared.executor.timeout(HAND_OVER, handed_over).await.is_err() {
             tracing::warn!(
                 "leadership was not transferred for every group; the other nodes elect leaders after a \
@@ -167,6 +175,7 @@ impl NodeHandle {
         if let Some(transport) = self.transport() {
             transport.stop().await;
         }
+
         let running = locked(&self.shared.running).take();
         let Some(Running { threads, ending, tasks }) = running else { return };
         let shared = Arc::clone(&self.shared);
@@ -177,6 +186,7 @@ impl NodeHandle {
                     tracing::error!("a task of the node has panicked");
                 }
             }
+
             shared.snapshots.close().await;
             shared.inbox.close();
             threads.raft.await;

@@ -152,6 +152,7 @@ impl Peers for Wire {
         if message.msg_type == MessageType::MsgHeartbeat {
             self.wires.heartbeats.fetch_add(1, Ordering::Relaxed);
         }
+
         let Some(inboxes) = self.wires.inboxes.get() else { return };
         let inbox = &inboxes[usize::try_from(to.get()).unwrap()];
         let input = Input::Message { from: self.from, group, message: Box::new(message) };
@@ -180,6 +181,7 @@ impl TestNode {
         let disk = SimDisk::new(number);
         let storage = disk.storage();
         storage.create_dir("/data".as_ref()).unwrap();
+
         let log =
             SimLog::open(Arc::clone(&storage), "/data/raft".as_ref(), SimLogOptions::default()).unwrap();
         let log = Arc::new(SlowLog {
@@ -189,6 +191,7 @@ impl TestNode {
             fails: Mutex::default(),
             full: Mutex::default(),
         });
+
         let (votes, _) = Votes::open(storage.as_ref(), "/data".as_ref()).unwrap();
         let catalogue = Arc::new(Catalogue::genesis(&[GROUP], &[0, 1, 2].map(NodeId)));
         let published = Arc::new(Published::new(catalogue, Vec::new()));
@@ -213,6 +216,7 @@ impl TestNode {
             segments: None,
             delayed: None,
         };
+
         let mut reading =
             LogReader { reads, ending, raft_log: Arc::clone(&raft_log), raft: Arc::clone(&inbox) };
         let raft = RaftThread {
@@ -233,6 +237,7 @@ impl TestNode {
             installs: VecDeque::new(),
             settling: BTreeSet::new(),
         };
+
         let applied = (Arc::clone(&apply), Arc::clone(&inbox));
         let threads = vec![
             std::thread::spawn(move || run(&mut writing)),
@@ -332,9 +337,11 @@ async fn a_leader_with_a_blocked_disk_continues_its_heartbeats() {
     let (nodes, wires) = start_three();
     let (number, term) = until(&nodes, leader).await;
     nodes[number].log.hold(true);
+
     // Two followers, a heartbeat each every 2 ticks: 200 of them are some 8 of the longest timeouts.
     let enough = wires.heartbeats.load(Ordering::Relaxed) + 200;
     until(&nodes, |_| (wires.heartbeats.load(Ordering::Relaxed) >= enough).then_some(())).await;
+
     let status = nodes[number].status().unwrap();
     assert_eq!((status.role, status.term), (Role::Leader, term));
     for node in nodes {
@@ -349,9 +356,11 @@ async fn writes_continue_after_a_full_disk() {
     let (nodes, _) = start_three();
     let (number, _) = until(&nodes, leader).await;
     *nodes[number].log.full.lock().unwrap() = true;
+
     let entry = tidelog_consensus::core::Proposal { context: Bytes::new(), data: Bytes::from_static(b"x") };
     let proposal = Input::Propose { group: GROUP, token: tidelog_consensus::core::Token(1), entry };
     nodes[number].inbox.offer_input(proposal, 1).unwrap();
+
     // The two others are a quorum: the entry is committed, though it is not durable here.
     let committed = until(&nodes, |statuses| {
         let status = &statuses[&number];
@@ -372,6 +381,7 @@ async fn a_failed_write_of_the_raft_log_is_fatal() {
     let (nodes, _) = start_three();
     let (number, _) = until(&nodes, leader).await;
     *nodes[number].log.fails.lock().unwrap() = true;
+
     let entry = tidelog_consensus::core::Proposal { context: Bytes::new(), data: Bytes::from_static(b"x") };
     let proposal = Input::Propose { group: GROUP, token: tidelog_consensus::core::Token(1), entry };
     nodes[number].inbox.offer_input(proposal, 1).unwrap();

@@ -37,9 +37,11 @@ impl Action {
         if meta {
             return None;
         }
+
         if members.can_do_without(node) {
             return Some(Self::Replaced);
         }
+
         let mut others = members.voters.iter().filter(|voter| members.node_of(**voter) != Some(node));
         let other = others.next().filter(|_| members.voters.len() == 2 && !members.is_joint())?;
         Some(if lost(*other) { Self::Alone } else { Self::Replaced })
@@ -55,7 +57,8 @@ mod tests {
     /// had sent them to this one.
     #[test]
     fn the_surviving_voters_decide_the_action() {
-        let (node, group) = (NodeId(0), GroupId(1));
+        let node = NodeId(0);
+        let group = GroupId(1);
         let on = |nodes: &[u64]| {
             Members::of_voters(nodes.iter().map(|node| (ReplicaId(node + 1), NodeId(*node))).collect())
         };
@@ -67,6 +70,7 @@ mod tests {
         assert_eq!(action(&on(&[0, 1, 2])), Some(Action::Replaced));
         assert_eq!(action(&on(&[1])), Some(Action::Replaced));
         assert_eq!(action(&Members::default()), Some(Action::Replaced));
+
         // While a member change is unfinished, this node's vote is needed, and entries may have
         // been committed with it.
         assert_eq!(action(&Members { outgoing: vec![own], ..on(&[0, 1, 2]) }), None);

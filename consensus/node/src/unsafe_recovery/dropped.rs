@@ -46,6 +46,7 @@ pub(super) fn trims(engine: &Engine, state: &State) -> Vec<Trim> {
     if ends.is_empty() {
         return Vec::new();
     }
+
     let trimmed = trimmed_ends(engine.storage(), engine.dir());
     let storage = engine.storage().as_ref();
     let on_disk = offline::find(storage, engine.dir()).map(|target| target.logs).unwrap_or_default();
@@ -71,6 +72,7 @@ fn past_the_hole(storage: &dyn Storage, files: &LogFiles, end: Offset) -> Offset
     if !damage.iter().filter_map(|found| found.offsets.as_ref()).any(is_hole) {
         return end;
     }
+
     let next = files.segments.iter().find(|segment| segment.base >= end);
     next.map_or(Offset(u64::MAX), |segment| segment.base)
 }

@@ -122,6 +122,7 @@ impl Remaining {
                 unseen.saturating_mul(2) <= set.len()
             })
         };
+
         let is_complete = self.is_whole && longer.is_none() && self.configurations.iter().all(is_seen);
         let beyond =
             others().filter(|other| !self.is_whole && longer.is_none() && other.last.index > self.gapless);
@@ -132,13 +133,15 @@ impl Remaining {
 
     /// Whether `other` has entries that may be committed and are not here. This is never so in both directions.
     fn lacks_entries_of(&self, other: &ReplicaEvidence) -> bool {
-        let (own, theirs) = (self.last, other.last);
+        let own = self.last;
+        let theirs = other.last;
         if other.condition == Condition::Intact
             && other.committed >= theirs.index
             && is_superseded(own, theirs)
         {
             return true;
         }
+
         // The last entry of a replica that has lost state may be committed. A log that ends before it or in an earlier
         // term does not have it.
         match (self.is_whole, matches!(other.condition, Condition::Lost | Condition::Damaged)) {
@@ -198,7 +201,9 @@ mod tests {
 
     /// Replica 1 survives, with all entries up to entry 100 of term 5.
     fn left_of(configurations: Vec<Members>) -> Remaining {
-        let (replica, last, committed) = (ReplicaId(1), entry(5, 100), RaftIndex(90));
+        let replica = ReplicaId(1);
+        let last = entry(5, 100);
+        let committed = RaftIndex(90);
         Remaining {
             group: GROUP,
             replica,
@@ -213,7 +218,8 @@ mod tests {
 
     fn evidence_of(replica: u64, last: EntryId) -> ReplicaEvidence {
         let node = NodeId(replica - 1);
-        let (committed, condition) = (RaftIndex(95), Condition::Intact);
+        let committed = RaftIndex(95);
+        let condition = Condition::Intact;
         ReplicaEvidence { node, group: GROUP, replica: ReplicaId(replica), last, committed, condition }
     }
 
@@ -221,7 +227,8 @@ mod tests {
     /// it won against the log that had the acknowledged entries of term 5.
     #[test]
     fn frames_of_a_replaced_leader_lose_against_a_committed_entry_of_a_later_term() {
-        let (last, committed) = (entry(4, 110), RaftIndex(110));
+        let last = entry(4, 110);
+        let committed = RaftIndex(110);
         let stale = ReplicaEvidence { committed, condition: Condition::Lost, ..evidence_of(2, last) };
         let judged = Remaining { applied: entry(5, 90), ..left_of(vec![voters(5)]) }.judge(&[stale]);
         assert_eq!((judged.longer, judged.committed), (None, RaftIndex(90)));
@@ -243,6 +250,7 @@ mod tests {
         assert!(!is_complete(5, &[2]), "the three lost voters were a majority");
         assert!(!is_complete(2, &[9]) || is_complete(2, &[]), "a learner does not help");
         assert!(!is_complete(3, &[9]));
+
         let damaged = Remaining { is_whole: false, ..left_of(vec![voters(2)]) };
         assert!(!damaged.judge(&[]).is_complete);
     }
@@ -276,6 +284,7 @@ mod tests {
         assert!(judge(entry(4, 101)).longer.is_some(), "the entries of term 5 here were never committed");
         assert_eq!(judge(entry(5, 100)).longer, None);
         assert!(!judge(entry(5, 100)).is_complete, "it may have acknowledged more than it has");
+
         // The operator is not sent back from there.
         let there = Remaining { last: entry(4, 101), is_whole: false, ..left_of(vec![voters(4)]) };
         assert_eq!(there.judge(&[evidence_of(2, entry(5, 100))]).longer, None);
@@ -325,6 +334,7 @@ mod tests {
         assert_eq!(longer(entry(6, 40)), Some(NodeId(1)), "its entries of term 6 replace those of term 5");
         assert_eq!(longer(entry(4, 900)), None);
         assert_eq!(longer(entry(5, 100)), None, "of two equal logs, either may continue");
+
         let judged = left_of(vec![voters(3)]).judge(&[evidence_of(2, entry(5, 100))]);
         assert_eq!(judged.committed, RaftIndex(95));
         let other = ReplicaEvidence { group: GroupId(2), ..evidence_of(2, entry(9, 900)) };

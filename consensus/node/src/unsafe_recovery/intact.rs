@@ -74,22 +74,31 @@ pub(super) fn groups(
     if lacks_replicas(raft_log, votes, checkpoints)? {
         return Ok(intact);
     }
+
     for (group, Checkpoint { members, .. }) in checkpoints {
-        let (group, members) = (*group, members.clone());
+        let group = *group;
+        let members = members.clone();
         if members.is_empty() {
             // A checkpoint from an earlier incarnation. The group has no data to lose.
-            let (replica, commit, term) = (ReplicaId::ZERO, RaftIndex::ZERO, Term::ZERO);
-            let (span, last, reach) = (None, EntryId::default(), Reach::Committed);
+            let replica = ReplicaId::ZERO;
+            let commit = RaftIndex::ZERO;
+            let term = Term::ZERO;
+            let span = None;
+            let last = EntryId::default();
+            let reach = Reach::Committed;
             intact.push(IntactGroup { group, replica, span, last, commit, term, members, reach });
             continue;
         }
+
         let Some(replica) = raft_log.replica(group)? else { continue };
         let held = Held::load(engine, raft_log, votes.get(&group), group, replica);
         let Some(held) = unless_damaged(held)? else { continue };
         held.log.check_readable_after(covered(engine, group))?;
+
         let start = held.start_of(group, replica);
         if !start.is_blank() && vouch(&start).is_ok() {
-            let (state, span) = (&start.log.hard_state, start.log.span);
+            let state = &start.log.hard_state;
+            let span = start.log.span;
             let last =
                 span.and_then(|span| Some(EntryId { index: span.last, term: start.log.term(span.last)? }));
             let alone = members.voters.iter().chain(&members.outgoing).all(|voter| *voter == replica);
@@ -105,6 +114,7 @@ pub(super) fn groups(
             });
         }
     }
+
     add_children(engine, raft_log, votes, checkpoints, &mut intact)?;
     Ok(intact)
 }
@@ -125,7 +135,9 @@ pub(super) fn add_children(
             && intact.iter().all(|known| known.group != group)
             && is_unstarted(raft_log, votes, first)?
         {
-            let (members, last, reach) = (first.members.clone(), first.applied, Reach::Committed);
+            let members = first.members.clone();
+            let last = first.applied;
+            let reach = Reach::Committed;
             let replica = members.replica_on(engine.identity().node).unwrap_or_default();
             intact.push(IntactGroup {
                 group,
@@ -257,18 +269,22 @@ pub(super) fn apply(
 ) -> Result<(), RecoverError> {
     let IntactGroup { group, replica, commit, members, reach, .. } = known;
     let last = if *reach == Reach::Committed { span.last.min(*commit) } else { span.last };
-    let (group, end) = (*group, RaftIndex(last.get().saturating_add(1)));
+    let group = *group;
+    let end = RaftIndex(last.get().saturating_add(1));
     let mut members = machines.checkpoint_facts(group).map_or_else(|| members.clone(), |facts| facts.members);
+
     loop {
         let applied = machines.applied(group).unwrap_or_default().index;
         let next = RaftIndex(applied.get().saturating_add(1));
         if next >= end {
             return Ok(());
         }
+
         let entries = raft_log.entries(group, next, end, BYTES_AT_ONCE)?;
         if *reach == Reach::Alone && entries.iter().any(|entry| lets_another_count(entry, *replica)) {
             return Err(RecoverError::NotAlone { dir: dir.to_path_buf(), group });
         }
+
         let mut task = ApplyTask { group, entries: Vec::new() };
         for entry in entries {
             let is_change = entry.get_entry_type() != EntryType::EntryNormal;
@@ -277,10 +293,13 @@ pub(super) fn apply(
                 let Some(changed) = members_after(group, &members, &entry) else { break };
                 members = changed;
             }
-            let (index, term) = (RaftIndex(entry.index), Term(entry.term));
+
+            let index = RaftIndex(entry.index);
+            let term = Term(entry.term);
             let members = is_change.then(|| members.clone());
             task.entries.push(Committed { index, term, token: None, members, entry });
         }
+
         if task.entries.is_empty() {
             return Ok(());
         }

@@ -105,6 +105,7 @@ pub fn replica_evidence(
     let node = opened.state.node;
     let mut groups: BTreeSet<GroupId> = opened.engine.groups_with_checkpoints()?.into_iter().collect();
     groups.extend(opened.raft_log().map(RaftLog::groups).unwrap_or_default());
+
     let mut evidence = Vec::new();
     for group in groups {
         let (replica, last, committed, condition) =
@@ -165,6 +166,7 @@ pub fn accept(
     let continues = |group: GroupId| named.contains_key(&group);
     let forgotten = opened.forgotten()?;
     let Opened { engine, raft_log, votes, intact, state: examined } = opened;
+
     if !named.is_empty() {
         let groups = named.keys().copied().collect();
         unreported::add(&engine, now, &examined.catalogue, &groups, &what_is_lost(&groups, lost))?;
@@ -173,6 +175,7 @@ pub fn accept(
         // Entries after a damaged one may be the only copy of their records.
         left.old_raft_log = Some(engine.quarantine_copy(&engine.raft_log_dir(), WHY_COPIED)?.piece);
     }
+
     let all: Vec<IntactGroup> = intact
         .into_iter()
         .filter(|known| continues(known.group) && !known.members.is_empty())
@@ -181,11 +184,13 @@ pub fn accept(
     if let Some(raft_log) = &raft_log {
         intact::keep(&engine, raft_log, &all)?;
     }
+
     let mut state = State::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged))?;
     if !continues(GroupId::META) {
         // It may be that of another node. It is not written here.
         state.set_catalogue(examined.catalogue.clone());
     }
+
     state.new_children =
         state.checkpoints.keys().copied().filter(|group| !examined.checkpoints.contains_key(group)).collect();
     // Only the entries that were just applied show such a child.
@@ -194,6 +199,7 @@ pub fn accept(
         let has_id = continues(GroupId::META) || placed_replica(catalogue, group, examined.node).is_some();
         continues(group) || is_new && has_id && !has_run_elsewhere(catalogue, group, evidence)
     };
+
     state.continue_alone(with_children);
     let old_log = raft_log.as_ref().map(|raft_log| -> &dyn RaftLog { raft_log });
     let is_lost = |group| all.iter().all(|known| known.group != group);
@@ -202,23 +208,27 @@ pub fn accept(
     for known in &all {
         state.note_term(known.group, known.term);
     }
+
     state.named.clone_from(&named);
     let newest = super::newest_generation(&engine)?;
     if continues(GroupId::META) {
         super::end_retirement(&engine)?;
         left.unknown_logs = state.loss(&engine)?.unknown_logs;
     }
+
     settle_children(&engine, &mut state, evidence, &mut left.unknown_logs)?;
     if !left.unknown_logs.is_empty() {
         let gathered = gather(storage.as_ref(), dir, &left.unknown_logs)?;
         left.moved_to = Some(engine.quarantine(&gathered, WHY)?.piece);
     }
+
     let raft_log = if let Some(raft_log) = raft_log.filter(|_| forgotten.is_empty()) {
         raft_log
     } else {
         left.old_raft_log = Some(engine.quarantine(&engine.raft_log_dir(), super::WHY)?.piece);
         renew_raft_log(storage, &engine, &forgotten)?
     };
+
     left.trims = trims(&engine, &state);
     state.write(&engine, &raft_log, newest)?;
     Ok(left)
@@ -305,12 +315,14 @@ impl Opened {
         let raft_log = unless_damaged(open_raft_log(storage, &engine))?;
         let read = || State::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged));
         let mut intact = Vec::new();
+
         if let Some(raft_log) = &raft_log {
             let found = intact::groups(&engine, raft_log, &votes, &read()?.checkpoints)?;
             intact.extend(found.into_iter().map(|known| IntactGroup { reach: Reach::Committed, ..known }));
             // Now the catalogue is as new as possible.
             intact::keep(&engine, raft_log, &intact)?;
         }
+
         let state = read()?;
         if let Some(raft_log) = &raft_log {
             intact::add_children(&engine, raft_log, &votes, &state.checkpoints, &mut intact)?;
@@ -332,10 +344,12 @@ impl Opened {
         let held = Held::load(&self.engine, raft_log, self.votes.get(&group), group, replica);
         let Some(held) = unless_damaged(held)? else { return Ok(Condition::Lost) };
         held.log.check_readable_after(intact::covered(&self.engine, group))?;
+
         // Its next start may finish the installation of a snapshot.
         if held.log.install.is_some() {
             return Ok(Condition::Unknown);
         }
+
         let is_repairable = !intact::lacks_replicas(raft_log, &self.votes, &self.state.checkpoints)?
             && DamagedLog::read(raft_log, &held.start_of(group, replica))?.is_some();
         Ok(if is_repairable { Condition::Damaged } else { Condition::Lost })
@@ -380,6 +394,7 @@ impl Opened {
         if left.groups.iter().any(|left| left.group == GroupId::META) {
             return Ok(left);
         }
+
         let applied = |state: &State| state.checkpoints.get(&GroupId::META).map(|meta| meta.applied.index);
         let mut newest = applied(&self.state);
         for dir in stopped.iter().filter(|dir| dir.as_path() != self.engine.dir()) {
@@ -389,6 +404,7 @@ impl Opened {
                 self.state.set_catalogue(state.catalogue);
             }
         }
+
         let left = self.left(lost, evidence)?;
         if left.groups.iter().any(|group| group.judge(evidence).longer.is_none()) {
             self.check_catalogue(newest, evidence)?;
@@ -415,23 +431,27 @@ impl Opened {
         let group = group.or(evidence.iter().find(is_child).filter(|_| is_behind).map(|other| &other.group));
         let newer =
             log.map(|log| format!("log {log}")).or_else(|| group.map(|group| format!("group {group}")));
+
         newer.map_or(Ok(()), |newer| {
             Err(RecoverError::OldCatalogue { dir: self.engine.dir().to_path_buf(), newer })
         })
     }
 
     fn left(&self, lost: &BTreeSet<NodeId>, evidence: &[ReplicaEvidence]) -> Result<Left, RecoverError> {
-        let (node, catalogue) = (self.state.node, &self.state.catalogue);
+        let node = self.state.node;
+        let catalogue = &self.state.catalogue;
         let dir = || self.engine.dir().to_path_buf();
         let is_known = |lost: &&NodeId| **lost != node && catalogue.member(**lost).is_some();
         if let Some(wrong) = lost.iter().find(|lost| !is_known(lost)) {
             return Err(RecoverError::NotAnotherNode { dir: dir(), node: *wrong });
         }
+
         let others = self.state.others().into_iter().filter(|other| !lost.contains(other)).collect();
         let mut left = Left { node, others, ..Left::default() };
         let mut still_counted = None;
         let groups: BTreeSet<GroupId> =
             self.state.checkpoints.keys().copied().chain(catalogue.data_groups()).collect();
+
         for group in &groups {
             let with = |condition| {
                 evidence.iter().filter(move |other| other.group == *group && other.condition == condition)
@@ -439,10 +459,12 @@ impl Opened {
             if with(Condition::Leads).next().is_some() {
                 continue;
             }
+
             let Some(remaining) = self.candidate(*group, &left.groups, evidence)? else { continue };
             if let Some(other) = with(Condition::Unknown).next() {
                 return Err(RecoverError::Unexamined { dir: dir(), group: *group, node: other.node });
             }
+
             let configurations = &remaining.configurations;
             let node_of = |voter| configurations.iter().find_map(|members| members.node_of(voter));
             let is = |voter, condition| with(condition).any(|other| Some(other.node) == node_of(voter));
@@ -453,12 +475,14 @@ impl Opened {
                 |voter| if is_here(voter) { !remaining.is_whole } else { is(voter, Condition::Damaged) };
             let given_up = |voter| is_lost(voter) || is_damaged(voter);
             let named = |voter| node_of(voter).is_some_and(|node| lost.contains(&node));
+
             if has_majority(configurations, |voter| given_up(voter) || named(voter)) {
                 continue;
             }
             if has_majority(configurations, |voter| is_here(voter) || is_lost(voter) || named(voter)) {
                 return Err(RecoverError::MayRepair { dir: dir(), group: *group });
             }
+
             // A damaged replica may repair its entries from a named node that returns.
             if has_majority(configurations, given_up)
                 || has_majority(configurations, |voter| is_here(voter) || is_lost(voter))
@@ -467,6 +491,7 @@ impl Opened {
             }
             left.groups.push(remaining);
         }
+
         let meta = left.groups.first().is_some_and(|first| first.group == GroupId::META);
         match (left.groups.is_empty(), still_counted) {
             (true, _) if lost.is_empty() => return Err(RecoverError::NothingLost { dir: dir() }),
@@ -474,6 +499,7 @@ impl Opened {
             (false, Some(group)) if !meta => return Err(RecoverError::StillCounted { dir: dir(), group }),
             (false, _) => {}
         }
+
         if meta {
             left.elsewhere = self.elsewhere(lost);
             left.elsewhere.retain(|group, _| left.groups.iter().all(|here| here.group != *group));
@@ -519,8 +545,8 @@ impl Opened {
         let intact = self.intact.iter().find(|known| known.group == group);
         let Some((known, raft_log)) = intact.zip(self.raft_log()) else {
             // It has lost entries, or a crash interrupted an earlier recovery.
-            let (Remains { last, gapless, committed }, configurations) =
-                (self.remains(group)?, vec![checkpoint.members.clone()]);
+            let Remains { last, gapless, committed } = self.remains(group)?;
+            let configurations = vec![checkpoint.members.clone()];
             return Ok(Some(Remaining {
                 group,
                 replica,
@@ -532,8 +558,10 @@ impl Opened {
                 configurations,
             }));
         };
+
         let replica = if known.replica == ReplicaId::ZERO { replica } else { known.replica };
-        let (last, committed) = (known.last, known.commit);
+        let last = known.last;
+        let committed = known.commit;
         let configurations = configurations(raft_log, checkpoint, known)?;
         Ok(Some(Remaining {
             group,
@@ -560,6 +588,7 @@ impl Opened {
             let count = voters.iter().filter_map(node_of).filter(is_left).count();
             let is_here =
                 self.state.checkpoints.contains_key(&group) && self.state.unsplit_ancestor(group).is_none();
+
             if !is_here && count.saturating_mul(2) <= voters.len() {
                 let nodes = placement.replicas.values().map(|replica| replica.node).filter(is_left);
                 elsewhere.insert(group, nodes.collect());
@@ -576,10 +605,13 @@ fn configurations(
     checkpoint: &Checkpoint,
     known: &IntactGroup,
 ) -> Result<Vec<Members>, RaftLogError> {
-    let (group, mut members) = (checkpoint.group, checkpoint.members.clone());
+    let group = checkpoint.group;
+    let mut members = checkpoint.members.clone();
     let mut found = vec![members.clone()];
     let after = |index: RaftIndex| RaftIndex(index.get().saturating_add(1));
-    let (mut next, end) = (after(checkpoint.applied.index), after(known.last.index));
+    let mut next = after(checkpoint.applied.index);
+    let end = after(known.last.index);
+
     while next < end {
         let entries = raft_log.entries(group, next, end, BYTES_AT_ONCE)?;
         let Some(last) = entries.last() else { break };

@@ -90,6 +90,7 @@ pub(super) fn synced_entry(
     let index = log.span.map_or(log.hard_state.commit, |span| span.first.get().saturating_sub(1));
     let term = log.terms.first().map_or(Term(log.hard_state.term), |run| run.term);
     let mut synced = EntryId { index: RaftIndex(index), term };
+
     for split in catalogue.splits_of(group) {
         let child = split.plan.child;
         if engine.oldest_checkpoint(child)?.is_some()
@@ -121,7 +122,10 @@ pub(super) fn skipped_to(
     };
     let Some(placement) = catalogue.group(group) else { return Ok(None) };
     let mut dry_run = DryRun::after(engine, checkpoint(engine, catalogue, group, placement, newest)?)?;
-    let (mut last, mut needs_state, mut has_voter) = (newest, false, false);
+    let mut last = newest;
+    let mut needs_state = false;
+    let mut has_voter = false;
+
     for index in newest.index.get().saturating_add(1)..=span.last.get() {
         let found = match raft_log.entries(group, RaftIndex(index), RaftIndex(index.saturating_add(1)), 0) {
             Err(error @ (RaftLogError::Io { .. } | RaftLogError::Full { .. })) => return Err(error.into()),
@@ -138,6 +142,7 @@ pub(super) fn skipped_to(
         has_voter |= lets_another_count(&found, replica);
         last = EntryId { index: RaftIndex(index), term: Term(found.term) };
     }
+
     if needs_state && has_voter {
         return Err(RecoverError::NotAlone { dir: engine.dir().to_path_buf(), group });
     }
@@ -165,6 +170,7 @@ pub(super) fn restore(
         };
         let mut known = checkpoint(engine, catalogue, *group, placement, *newest)?;
         known.apply_version = apply_version;
+
         if apply_version >= TRANSACTIONS_VERSION {
             let first = |(channel, log, _): (&Channel, LogId, _)| (log, channel.begin(log.partition).start);
             let firsts = channel_logs(catalogue, *group, newest.index).map(first).collect();
@@ -177,6 +183,7 @@ pub(super) fn restore(
             known.applied = later(*last, Some(known.applied));
             known.last_durable = known.applied;
         }
+
         let applied = known.applied.index;
         for split in catalogue.splits_of(*group).iter().filter(|split| split.entry.index <= applied) {
             let child = split_checkpoint(&mut known, split)?;
@@ -188,6 +195,7 @@ pub(super) fn restore(
                 })?;
             }
         }
+
         let members = Members::of_voters(vec![(replica, node)]);
         engine.replace_damaged::<RecoverError>(&Checkpoint { members, ..known }, WHY)?;
     }
@@ -206,7 +214,9 @@ fn checkpoint(
         channel.state == ChannelState::Deleting && !channel.pending_reports.contains(&group)
     };
     let has_archive = engine.storage().list(&engine.dir().join(ARCHIVE_CACHE)).is_ok();
-    let (mut logs, mut archived_from) = (Vec::new(), BTreeMap::new());
+    let mut logs = Vec::new();
+    let mut archived_from = BTreeMap::new();
+
     for (channel, log, config) in channel_logs(catalogue, group, newest.index) {
         let mut known = engine.log_as_of(log, config, newest.index, EXPIRY_MS)?;
         let begin = channel.begin(log.partition);
@@ -219,11 +229,13 @@ fn checkpoint(
         if known.state.end < begin.end {
             known.state = begin;
         }
+
         if has_archive && known.state.start > first {
             archived_from.insert(log, first);
         }
         logs.push(LogCheckpoint { closed: is_closed(channel), ..known });
     }
+
     logs.sort_unstable_by_key(|known| known.log);
     let state = rebuilt_state(archived_from);
     Ok(Checkpoint { applied: newest, last_durable: newest, logs, state, ..group_genesis(group, placement) })

@@ -70,12 +70,14 @@ impl Remains {
         let applied = checkpoint.as_ref().map_or(FIRST, |known| known.applied);
         let (mut last, committed) = readable(raft_log, group, applied)?;
         let gapless = last;
+
         for mut log in logs(catalogue, group, checkpoint.as_ref()) {
             if checkpoint.is_none() {
                 // Older segments may be gone, and the newest one has the last frame.
                 let newest = engine.log_as_of(log.log, log.config, RaftIndex(u64::MAX), 0)?;
                 log.state = LogState::starting_at(newest.state.active_base);
             }
+
             let found = follow(engine, catalogue, &mut log, applied.index)?;
             last = later(last, found.filter(|found| !is_superseded(*found, gapless)));
         }
@@ -95,12 +97,14 @@ pub(super) fn salvage(
     reach: Reach,
     checkpoint: &Checkpoint,
 ) -> Result<Checkpoint, RecoverError> {
-    let (group, mut kept) = (checkpoint.group, checkpoint.clone());
+    let group = checkpoint.group;
+    let mut kept = checkpoint.clone();
     let (last, commit) = readable(raft_log, group, checkpoint.applied)?;
     let _pin = raft_log.map(|raft_log| intact::protect(engine, raft_log, group)).transpose()?;
     if let Some(raft_log) = raft_log.filter(|_| last != checkpoint.applied) {
         let replica = raft_log.replica(group)?.unwrap_or(ReplicaId::ZERO);
-        let (span, members) = (Span { first: last.index, last: last.index }, checkpoint.members.clone());
+        let span = Span { first: last.index, last: last.index };
+        let members = checkpoint.members.clone();
         let known =
             IntactGroup { group, replica, span: Some(span), last, commit, term: last.term, members, reach };
         let mut machines = Machines::open(Arc::clone(engine), &[group])?;
@@ -110,9 +114,11 @@ pub(super) fn salvage(
             kept = job.checkpoint().clone();
         }
     }
+
     let durable: BTreeMap<LogId, LogState> =
         logs(catalogue, group, Some(checkpoint)).into_iter().map(|known| (known.log, known.state)).collect();
     kept.logs = logs(catalogue, group, Some(&kept));
+
     let applied = kept.applied.index;
     let ends = kept.logs.iter().map(|log| (log.log, log.state.end)).collect();
     for log in kept.logs.iter_mut().filter(|log| !log.closed) {
@@ -120,6 +126,7 @@ pub(super) fn salvage(
         drop(engine.open_log(log.log, log.config, durable.get(&log.log))?);
         kept.applied = later(kept.applied, follow(engine, catalogue, log, applied)?);
     }
+
     follow_modes(&mut kept, catalogue)?;
     follow_producers::<RecoverError>(engine, &mut kept, &ends)?;
     follow_transactions::<RecoverError>(engine, &mut kept, &ends)?;
@@ -140,7 +147,9 @@ fn readable(
     // During the installation of a snapshot, the commit index belongs to other entries.
     let log =
         unless_damaged(load_readable(raft_log, group, applied.index))?.filter(|log| log.install.is_none());
-    let (commit, mut last) = (log.map_or(0, |log| log.hard_state.commit), applied);
+    let commit = log.map_or(0, |log| log.hard_state.commit);
+    let mut last = applied;
+
     for index in applied.index.get().saturating_add(1)..=commit {
         match raft_log.entries(group, RaftIndex(index), RaftIndex(index.saturating_add(1)), 0) {
             Ok(entries) => {

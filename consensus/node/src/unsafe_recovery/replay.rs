@@ -39,7 +39,8 @@ pub(super) struct DryRun {
 
 impl DryRun {
     pub(super) fn after(engine: &Engine, rebuilt: Checkpoint) -> Result<Self, LogError> {
-        let (mut logs, mut framed) = (BTreeMap::new(), BTreeSet::new());
+        let mut logs = BTreeMap::new();
+        let mut framed = BTreeSet::new();
         for known in rebuilt.logs.into_iter().filter(|known| !known.closed) {
             let mut stored = known.clone();
             let mut note = |index: RaftIndex| _ = framed.insert(index);
@@ -57,16 +58,19 @@ impl DryRun {
         if let Command::ExpireKeys { last } = command {
             self.keys.retain(|_, known| known.used > *last);
         }
+
         let (Command::AppendOnce { log, owner, key, .. }
         | Command::AppendIf { log, owner, key: Some(key), .. }
         | Command::ReserveKey { log, owner, key }) = command
         else {
             return None;
         };
+
         let is_stored = self.keys.get(&(*log, *owner, key.id)).is_some_and(|known| known.is_stored);
         if !is_stored && self.has_conflict(command) {
             return Some(false);
         }
+
         let appends = !matches!(command, Command::ReserveKey { .. });
         let new = KnownKey { first: *key, used: index, is_stored: false };
         let known = self.keys.entry((*log, *owner, key.id)).or_insert(new);
@@ -107,6 +111,7 @@ impl DryRun {
             Command::Mirror { .. } | Command::Mirrors(LogsCommand::SetModes { .. }) => return false,
             _ => return true,
         };
+
         let (Some((known, last, end)), Ok(header)) = (self.logs.get_mut(log), BatchHeader::parse(batch))
         else {
             return true;
@@ -124,10 +129,12 @@ impl DryRun {
         } else if header.producer_id < 0 {
             true
         } else {
-            let (id, epoch) = (ProducerId(header.producer_id), header.producer_epoch);
+            let id = ProducerId(header.producer_id);
+            let epoch = header.producer_epoch;
             let stamp = ProducerStamp { id, epoch, first_sequence: header.base_sequence, count };
             let verdict = known.producers.check(&stamp);
             let continues = verdict == SequenceCheck::Append || resumes && verdict == SequenceCheck::Unknown;
+
             if continues {
                 let stored =
                     StoredAt { base_offset: known.state.end, chain: Chain(0), append_time: TimestampMs(0) };
@@ -135,6 +142,7 @@ impl DryRun {
             }
             continues
         };
+
         if is_new {
             known.state.end = known.state.end.plus(u64::from(count));
         }

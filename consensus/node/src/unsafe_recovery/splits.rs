@@ -62,7 +62,8 @@ impl State {
     /// Counts the first checkpoint of a child as unreadable if it is missing, and the only voter has had no election since.
     pub(super) fn add_missing_children(&mut self, votes: &BTreeMap<GroupId, Vote>) {
         for split in self.checkpoints.values().flat_map(splits_in) {
-            let (child, first) = (split.plan.child, first_entry(split.entry));
+            let child = split.plan.child;
+            let first = first_entry(split.entry);
             if !self.checkpoints.contains_key(&child)
                 && only_voter(&self.catalogue, child, self.node)
                     .is_some_and(|only| split.voters.keys().eq([&only]))
@@ -84,7 +85,8 @@ impl State {
 
     /// The split of `group` and the older entry of its checkpoint, if a snapshot of its parent has skipped that split here.
     pub(super) fn skipped_split(&self, group: GroupId) -> Option<(EntryId, EntryId)> {
-        let (split, known) = (self.catalogue.parent(group)?.entry, self.checkpoints.get(&group)?);
+        let split = self.catalogue.parent(group)?.entry;
+        let known = self.checkpoints.get(&group)?;
         (known.members.is_empty() && known.applied.index < split.index).then_some((split, known.applied))
     }
 
@@ -107,6 +109,7 @@ impl State {
             .iter()
             .map(|(id, replica)| (*id, replica.node))
             .filter(|(id, _)| is_voter(*id));
+
         Some(Remaining {
             group: child,
             replica: placed_replica(&self.catalogue, child, self.node).unwrap_or_default(),

@@ -129,9 +129,12 @@ impl State {
         votes: &BTreeMap<GroupId, Vote>,
         action: impl Fn(&Catalogue, GroupId, &Members) -> Option<Action>,
     ) -> Result<Self, RecoverError> {
-        let (node, dir) = (engine.identity().node, engine.dir());
+        let node = engine.identity().node;
+        let dir = engine.dir();
         let no_catalogue = || RecoverError::NoCatalogue { dir: dir.to_path_buf() };
-        let (mut checkpoints, mut unreadable) = (BTreeMap::new(), BTreeMap::new());
+        let mut checkpoints = BTreeMap::new();
+        let mut unreadable = BTreeMap::new();
+
         for group in engine.groups_with_checkpoints()? {
             match engine.load_checkpoint(group) {
                 Ok(loaded) => checkpoints.extend(loaded.map(|loaded| (group, loaded.newest))),
@@ -141,9 +144,11 @@ impl State {
                 Err(error) => return Err(error.into()),
             }
         }
+
         let meta = checkpoints.get(&GroupId::META).ok_or_else(no_catalogue)?;
         let mut catalogue = Catalogue::decode(&meta.state).map_err(|_| no_catalogue())?;
         catalogue.learn_splits(&checkpoints);
+
         let unusable = |group: &GroupId, _: &mut EntryId| only_voter(&catalogue, *group, node).is_none();
         let unusable = unreadable.extract_if(.., unusable).map(|(group, _)| group).collect();
         let action = |(group, known): (&GroupId, &Checkpoint)| {
@@ -161,6 +166,7 @@ impl State {
             (*group, checkpoint.applied.term.max(checkpoint.last_durable.term).max(voted(group)))
         };
         let terms = checkpoints.iter().map(term).collect();
+
         Ok(Self {
             node,
             catalogue,
@@ -216,9 +222,11 @@ impl State {
                 self.note_term(group, kept.applied.term);
                 self.checkpoints.insert(group, kept);
             }
+
             if !is_alone && !self.new_children.contains(&group) {
                 continue;
             }
+
             for child in self.finish_splits(engine, group)? {
                 let action =
                     if continues(&self.catalogue, child.group) { Action::Alone } else { Action::Unchanged };
@@ -240,6 +248,7 @@ impl State {
         for split in splits_in(&parent) {
             self.catalogue.apply(MetaCommand::ReportSplit { group, split });
         }
+
         for mut split in self.catalogue.splits_of(group) {
             let child = split.plan.child;
             let known = self.checkpoints.get(&child);
@@ -254,6 +263,7 @@ impl State {
             }
             self.note_term(group, split.entry.term);
         }
+
         self.checkpoints.insert(group, parent);
         Ok(children)
     }
@@ -271,7 +281,8 @@ impl State {
 
     /// Whether this node alone votes in all groups, and one of them relies on something that a rebuilt one may have lost.
     pub(super) fn relies_on_lost_state(&self) -> Result<bool, ApplyError> {
-        let (mut relies, ends) = (false, self.log_ends());
+        let mut relies = false;
+        let ends = self.log_ends();
         for checkpoint in self.checkpoints.values() {
             relies |= relies_on_lost_state(checkpoint, &ends)?;
         }
@@ -312,7 +323,8 @@ impl State {
     }
 
     pub(super) fn loss(&self, engine: &Engine) -> Result<Loss, RecoverError> {
-        let (by_files, others) = (self.by_files(), self.others());
+        let by_files = self.by_files();
+        let others = self.others();
         let lost_too = self.unreadable.iter().filter(|(group, _)| !self.continuing.contains(group));
         let lost_too = lost_too.map(|(group, newest)| (*group, *self.skipped.get(group).unwrap_or(newest)));
         if self.is_whole {
@@ -325,6 +337,7 @@ impl State {
                 ..Loss::default()
             });
         }
+
         // An older checkpoint may name logs that were deleted later; their files are deleted as
         // usual. A newer checkpoint may name logs whose channel the catalogue does not have; no
         // client could reach them.
@@ -357,6 +370,7 @@ impl State {
             |group: &GroupId| self.catalogue.group(*group).is_some_and(|known| known.on(self.node).is_some());
         let shared = self.actions.iter().filter(|(group, action)| **action != Action::Alone && wanted(group));
         let shared = shared.map(|(group, _)| *group).collect();
+
         Ok(Loss {
             node: self.node,
             others,
@@ -381,6 +395,7 @@ impl State {
             let alone = |group: &GroupId| self.action(*group) == Some(Action::Alone);
             return Ok(self.named.iter().filter(|(group, _)| alone(group)).map(|(g, r)| (*g, *r)).collect());
         }
+
         let mut alone = BTreeMap::new();
         for (group, mut checkpoint) in std::mem::take(&mut self.checkpoints) {
             let Some(action) = self.action(group) else { continue };
@@ -389,11 +404,13 @@ impl State {
                     checkpoint =
                         keep_logs(checkpoint, |log| self.catalogue.channel_of(log.generation).is_some())?;
                 }
+
                 let open = checkpoint.logs.iter().filter(|log| !log.closed).map(|log| log.log);
                 alone.insert(group, open.collect::<BTreeSet<LogId>>());
             }
             self.checkpoints.insert(group, checkpoint);
         }
+
         self.catalogue.remove_lost_nodes(&self.lost_nodes);
         let replicas = self.catalogue.recover_on(self.node, incarnation, newest, &alone);
         let succeeded =
@@ -413,7 +430,9 @@ impl State {
         forget_obsolete(engine)?;
         let replicas = self.settle(engine.identity().incarnation, newest)?;
         self.name_children(raft_log, &replicas)?;
-        let (mut named, ends) = (Vec::new(), self.log_ends());
+
+        let mut named = Vec::new();
+        let ends = self.log_ends();
         // The meta group has the lowest id, so the reverse order writes it last.
         for (group, mut checkpoint) in std::mem::take(&mut self.checkpoints).into_iter().rev() {
             let replica = match (self.action(group), replicas.get(&group)) {
@@ -424,6 +443,7 @@ impl State {
                     let index = RaftIndex(last.index.get().saturating_add(INDEXES_JUMPED));
                     checkpoint.applied = EntryId { index, term: self.term_after(group) };
                     checkpoint.members = Members::of_voters(vec![(*replica, self.node)]);
+
                     // A producer whose batches were all in lost entries must be able to continue.
                     for log in &mut checkpoint.logs {
                         log.producers.note_loss();
@@ -479,17 +499,22 @@ impl State {
         replica: ReplicaId,
         checkpoint: Checkpoint,
     ) -> Result<GroupWrite, RecoverError> {
-        let (group, applied) = (checkpoint.group, checkpoint.applied);
+        let group = checkpoint.group;
+        let applied = checkpoint.applied;
         let is_parent = !splits_in(&checkpoint).is_empty();
         engine.write_checkpoint(&Checkpoint { last_durable: applied, ..checkpoint })?;
+
         // No start may fall back to a checkpoint with the logs of a child.
         if is_parent {
             engine.remove_checkpoints_before(group, applied.index)?;
         }
+
         for parent in self.catalogue.ancestors(group) {
             engine.remove_checkpoints_before(parent.group, parent.entry.index)?;
         }
-        let (term, commit) = (self.term_after(group).get(), applied.index.get());
+
+        let term = self.term_after(group).get();
+        let commit = applied.index.get();
         Ok(GroupWrite {
             clear: true,
             replica: Some(replica),

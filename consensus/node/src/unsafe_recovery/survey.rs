@@ -67,7 +67,9 @@ pub fn survey(
     let node = engine.identity().node;
     let (_, found) = Votes::open(storage.as_ref(), copy)?;
     let mut damage: Vec<String> = found.damage.iter().map(ToString::to_string).collect();
-    let (mut checkpoints, mut unreadable) = (BTreeMap::new(), Vec::new());
+    let mut checkpoints = BTreeMap::new();
+    let mut unreadable = Vec::new();
+
     for group in engine.groups_with_checkpoints()? {
         match engine.load_checkpoint(group) {
             Ok(loaded) => checkpoints.extend(loaded.map(|loaded| (group, loaded.newest))),
@@ -78,6 +80,7 @@ pub fn survey(
             Err(error) => return Err(error.into()),
         }
     }
+
     let catalogue = checkpoints.get(&GroupId::META).and_then(|meta| Catalogue::decode(&meta.state).ok());
     let intact = match open_raft_log_with(storage, &engine, original) {
         Ok(raft_log) => {
@@ -96,6 +99,7 @@ pub fn survey(
         }
         Err(error) => return Err(error.into()),
     };
+
     let mut replicas = BTreeMap::new();
     for (group, checkpoint) in &checkpoints {
         let members = &checkpoint.members;
@@ -105,6 +109,7 @@ pub fn survey(
         let has_others = members.replicas.len() > 1;
         replicas.insert(*group, SurveyedReplica { is_intact, is_only_voter, has_others });
     }
+
     for group in unreadable {
         // The group may be newer than this catalogue.
         let is_alone = |known: &Catalogue| known.members().all(|(other, _)| other == node);
@@ -114,6 +119,7 @@ pub fn survey(
         let has_others = !is_only_voter;
         replicas.insert(group, SurveyedReplica { is_intact: false, is_only_voter, has_others });
     }
+
     let channels = catalogue.iter().flat_map(Catalogue::channels);
     let channels = channels.map(|channel| (channel.generation, channel.name.clone())).collect();
     Ok(Survey { replicas, damage, channels })
@@ -159,6 +165,7 @@ fn add_uncovered(
         Ok(command::decode(group, &entry)?
             .map(|command| (EntryId { index, term: Term(entry.term) }, command)))
     };
+
     let mut failed = None;
     let indexes = (covered.saturating_add(1)..=last.map_or(0, RaftIndex::get)).map(RaftIndex);
     let commands =

@@ -36,6 +36,7 @@ fn formatted(groups: &[GroupId]) -> (TempDir, PathBuf, Arc<dyn Storage>) {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let identity = NewIdentity { cluster: ClusterId(1), node: NODE, incarnation: Incarnation(1) };
     Engine::format(&storage, &data, identity).unwrap();
+
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     for group in groups.iter().chain([&GroupId::META]) {
         engine.write_checkpoint(&genesis_checkpoint(*group, &[NODE], &[GROUP])).unwrap();
@@ -89,15 +90,18 @@ fn a_log_without_a_channel_in_the_recovered_catalogue_is_quarantined_even_if_its
     let mut machines = Machines::open(Arc::clone(&engine), &[GROUP]).unwrap();
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
     assert_eq!(batch.push(NOW, None, Some(b"paid"), &[]).unwrap(), Pushed::Taken);
+
     let batch = batch.build(None).unwrap().into_bytes();
     let open = OpenLog::first(log, 1 << 20);
     let commands = [Command::OpenLogs { logs: vec![open] }, Command::Append { log, append_time: NOW, batch }];
     let entries = (2..).zip(commands).map(|(index, command)| {
         let (context, data) = command::encode(command);
         let mut entry = raft::eraftpb::Entry { index, term: 1, ..raft::eraftpb::Entry::default() };
-        (entry.context, entry.data) = (context.into(), data);
+        entry.context = context.into();
+        entry.data = data;
         Committed { index: RaftIndex(index), term: Term(1), token: None, members: None, entry }
     });
+
     let task = ApplyTask { group: GROUP, entries: entries.collect() };
     assert!(machines.apply(task).stopped.is_none());
     let applied = machines.applied(GROUP).unwrap();
@@ -109,6 +113,7 @@ fn a_log_without_a_channel_in_the_recovered_catalogue_is_quarantined_even_if_its
     let loss = accept_loss(&storage, &data, NOW).unwrap();
     assert_eq!(loss.unknown_logs, [log]);
     assert!(!storage.list(&loss.moved_to.unwrap().join("logs/7/0")).unwrap().is_empty());
+
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     assert_eq!(engine.load_checkpoint(GROUP).unwrap().unwrap().newest.logs, []);
     Machines::open(engine, &[GroupId::META, GROUP]).unwrap();
@@ -139,6 +144,7 @@ fn a_group_that_moved_away_does_not_start_again() {
             let (mut votes, _) = Votes::open(storage.as_ref(), &data).unwrap();
             votes.record(&[Vote { group: GROUP, replica: own, term: Term(3), vote: Some(own) }]).unwrap();
         }
+
         accept_loss(&storage, &data, NOW).unwrap();
         let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
         let kept = engine.load_checkpoint(GroupId::META).unwrap().unwrap().newest;
@@ -158,10 +164,13 @@ fn a_group_that_moved_away_does_not_start_again() {
 fn an_empty_log_keeps_its_first_offset_without_checkpoints() {
     let (_dir, data, storage) = formatted(&[GROUP]);
     let mut catalogue = Catalogue::genesis(&[GROUP], &[NODE]);
-    let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+    let name = "orders".to_owned();
+    let uuid = ChannelUuid(1);
     let new = NewChannel { name, uuid, partitions: 2, replicas: None, segment_bytes: 1 << 20 };
-    let (start, settings) = (ChannelStart::At(Offset(100)), Settings::new());
+    let start = ChannelStart::At(Offset(100));
+    let settings = Settings::new();
     catalogue.apply(MetaCommand::CreateChannels { start, settings, channels: vec![new] });
+
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let newest = EntryId { index: RaftIndex(9), term: Term(2) };
     rebuild::restore(&engine, &catalogue, 3, &BTreeMap::from([(GROUP, newest)]), &BTreeMap::new()).unwrap();
@@ -176,10 +185,13 @@ fn a_learner_with_more_entries_overtakes_the_kept_state() {
     let entry = |index| EntryId { index: RaftIndex(index), term: Term(2) };
     let loss = Loss { kept: BTreeMap::from([(GroupId(1), entry(100))]), ..Loss::default() };
     let overtakes = |group, index, condition| {
-        let (node, replica, committed) = (NodeId(1), ReplicaId(9), RaftIndex(index));
+        let node = NodeId(1);
+        let replica = ReplicaId(9);
+        let committed = RaftIndex(index);
         let other = ReplicaEvidence { node, group, replica, last: entry(index), committed, condition };
         loss.overtaken_by(&[other]).is_some()
     };
+
     assert!(overtakes(GroupId(1), 101, Condition::Intact) && overtakes(GroupId(1), 100, Condition::Leads));
     assert!(!overtakes(GroupId(1), 100, Condition::Intact));
     assert!(!overtakes(GroupId(2), 101, Condition::Leads), "that group does not continue here");

@@ -120,10 +120,12 @@ pub(super) fn add(
             if before == affected && old.text == new.text)
     };
     let new = loss(engine, now, affected, what);
+
     // A recovery that failed is repeated, and that is one loss.
     notes.retain(|old| !is_repeated(old, &new));
     notes.truncate(LOSSES_MAX - 1);
     notes.push(new);
+
     let bytes = Unreported(notes).to_bytes();
     let write = || replace_file(engine.storage().as_ref(), &path(engine), &bytes);
     let is_full =
@@ -142,6 +144,7 @@ mod tests {
         let losses = Unreported(vec![Note::new(TimestampMs(1000), topic, "lost")]);
         assert_eq!(losses.to_bytes(), golden);
         assert_eq!(Unreported::from_bytes(golden), Ok(losses));
+
         for at in 0..golden.len() {
             let mut damaged = golden.to_vec();
             damaged[at] ^= 1;

@@ -72,6 +72,7 @@ async fn both_go_on_without_the_raft_log(cluster: &mut Cluster) {
     goes_on_alone(cluster).await;
     cluster.start(0).await;
     cluster.start(1).await;
+
     let identity = cluster.node(1).identity();
     cluster
         .knows(1, "it follows the recovered node", |known| {
@@ -89,11 +90,13 @@ async fn both_go_on_without_the_raft_log(cluster: &mut Cluster) {
 async fn recovery_of_one_node_keeps_the_only_copies_on_another() {
     let mut cluster = two_nodes().await;
     let logs = create(&cluster, "flights", 1).await;
-    let (here, there) = (only_on(&cluster, logs, 0), only_on(&cluster, logs, 1));
+    let here = only_on(&cluster, logs, 0);
+    let there = only_on(&cluster, logs, 1);
     for number in 0..20 {
         cluster.append(here, &format!("record {number}")).await;
         cluster.append(there, &format!("record {number}")).await;
     }
+
     cluster.stop(0).await;
     cluster.kill(1).await;
     both_go_on_without_the_raft_log(&mut cluster).await;
@@ -115,11 +118,13 @@ async fn a_group_that_the_recovered_catalogue_lacks_is_not_deleted_on_another_no
     cluster.stop(0).await;
     cluster.start(0).await;
     cluster.start(1).await;
+
     let there = only_on(&cluster, create(&cluster, "flights", 1).await, 1);
     let group = cluster.group_of(there);
     for number in 0..20 {
         cluster.append(there, &format!("record {number}")).await;
     }
+
     cluster.kill(0).await;
     cluster.kill(1).await;
     both_go_on_without_the_raft_log(&mut cluster).await;

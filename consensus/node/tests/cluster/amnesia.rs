@@ -40,6 +40,7 @@ async fn node_2_is_back_anew(cluster: &Cluster, log: LogId, before: &BTreeMap<Gr
         let new: Vec<_> = voters.iter().filter(|voter| !before[group].contains(voter)).collect();
         assert_eq!(new.len(), 1, "group {group}: {voters:?} after {:?}", before[group]);
     }
+
     cluster.append(log, "after").await;
     cluster.records(log, &[0, 2]).await;
 }
@@ -76,6 +77,7 @@ async fn a_wiped_node_started_first_of_three_with_bootstrap_joins_the_others() {
     for node in 0..3 {
         cluster.kill(node).await;
     }
+
     std::fs::remove_dir_all(cluster.data(2)).unwrap();
     cluster.start(2).await;
     cluster.start(0).await;
@@ -108,6 +110,7 @@ async fn a_second_machine_with_a_running_nodes_id_is_accepted_only_after_that_no
             reached.iter().any(|(hello, member)| hello.incarnation == incarnation && *member == as_member)
         })
     };
+
     cluster.clock.stop();
     cluster.kill(2).await;
     cluster.until("it may ask", || others_reach(&cluster, second_machine, false)).await;
@@ -134,15 +137,18 @@ async fn a_second_machine_with_a_running_nodes_id_is_accepted_only_after_that_no
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_copy_of_a_directory_gets_a_new_incarnation() {
     let (mut cluster, log, before) = three_with_records().await;
-    let (data, kept) = (cluster.data(2), tempfile::tempdir().unwrap());
+    let data = cluster.data(2);
+    let kept = tempfile::tempdir().unwrap();
     cluster.kill(2).await;
     copy(&data, kept.path());
+
     for _ in 0..2 {
         cluster.start(2).await;
         cluster.ready().await;
         cluster.append(log, "acknowledged with its help").await;
         cluster.kill(2).await;
     }
+
     std::fs::remove_dir_all(&data).unwrap();
     copy(kept.path(), &data);
     cluster.start(2).await;
@@ -171,11 +177,13 @@ async fn a_node_without_its_raft_log_gets_a_new_incarnation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_copy_of_a_raft_log_is_detected_and_its_replicas_are_replaced() {
     let (mut cluster, log, before) = three_with_records().await;
-    let (raft, kept) = (cluster.data(2).join("raft"), tempfile::tempdir().unwrap());
+    let raft = cluster.data(2).join("raft");
+    let kept = tempfile::tempdir().unwrap();
     cluster.kill(2).await;
     copy(&raft, kept.path());
     cluster.start(2).await;
     cluster.ready().await;
+
     // The node leads every group in a later term, and the votes file records its votes.
     for group in cluster.node(2).groups() {
         let copied = cluster.status(2, group).await.term;
@@ -185,6 +193,7 @@ async fn an_old_copy_of_a_raft_log_is_detected_and_its_replicas_are_replaced() {
                 if status.role == Role::Leader && status.term > copied {
                     break;
                 }
+
                 let to = if status.role == Role::Leader { NodeId(0) } else { NodeId(2) };
                 for node in cluster.handles() {
                     // Nodes that do not lead refuse the request.
@@ -195,9 +204,11 @@ async fn an_old_copy_of_a_raft_log_is_detected_and_its_replicas_are_replaced() {
         };
         assert!(timeout(TIMEOUT, leads_later).await.is_ok(), "group {group}: {}", cluster.seen());
     }
+
     for number in 0..100 {
         cluster.append(log, &format!("more {number} {}", "x".repeat(1_000))).await;
     }
+
     cluster.records(log, &[2]).await;
     cluster.stop(2).await;
     std::fs::remove_dir_all(&raft).unwrap();
@@ -217,13 +228,16 @@ async fn two_nodes_bootstrapped_again_and_the_third_with_the_old_state_refuse_ea
     for node in [0, 1] {
         cluster.kill(node).await;
     }
+
     for node in [0, 1] {
         std::fs::remove_dir_all(cluster.data(node)).unwrap();
         cluster.start(node).await;
     }
+
     cluster.ready().await;
     let origin = cluster.node(0).catalogue().origin().unwrap();
     cluster.start(2).await;
+
     let node = cluster.node(2);
     let old = node.catalogue().origin().unwrap();
     assert_ne!(old, origin);
@@ -234,6 +248,7 @@ async fn two_nodes_bootstrapped_again_and_the_third_with_the_old_state_refuse_ea
     assert_eq!(node.transport().unwrap().connected(), []);
     assert!(!node.readiness().await.ready);
     assert_eq!(cluster.records(log, &[2]).await.len(), 20, "what it has can still be read");
+
     // An operator decides to keep the new cluster.
     cluster.kill(2).await;
     let given_up = GivenUp::Everything;
@@ -253,9 +268,12 @@ async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the
     let log = cluster.create_channel("flights", 1).await;
     cluster.append_numbered(log, 20).await;
     cluster.stop(0).await;
-    let (storage, now): (Arc<dyn Storage>, _) = (Arc::new(OsStorage), TimestampMs(1));
+
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let now = TimestampMs(1);
     let refused = unsafe_recovery::accept_loss(&storage, &cluster.data(0), now).unwrap_err().to_string();
     assert!(refused.starts_with("E1142"), "{refused}");
+
     // Records written now are in no checkpoint.
     cluster.start(0).await;
     cluster.ready().await;
@@ -277,10 +295,12 @@ async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the
     assert_eq!(loss.kept.len(), 4, "the meta group and three more: {loss:?}");
     cluster.start(0).await;
     cluster.ready().await;
+
     let outcome = cluster.append(log, "after").await;
     // The segments have the record after the checkpoint.
     assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(21), .. }), "{outcome:?}");
     assert_eq!(cluster.records(log, &[0]).await.len(), 22);
+
     let next = cluster.create_channel_with("hotels", 1, 2).await;
     assert!(next.generation.get() > log.generation.get() + 1_000_000, "{next}");
     assert!(cluster.status(0, GroupId::META).await.replica > ReplicaId(1_000_000));

@@ -124,7 +124,8 @@ struct Archived {
 
 impl Archived {
     async fn start(change: impl Fn(&mut ArchiveConfig)) -> Self {
-        let (store, disk) = (Arc::<Store>::default(), Arc::<FaultyDisk>::default());
+        let store = Arc::<Store>::default();
+        let disk = Arc::<FaultyDisk>::default();
         let cluster = Cluster::bootstrap_with(1, |config| {
             config.storage = Arc::<FaultyDisk>::clone(&disk);
             config.tuning.checkpoints.bytes = 2_000;
@@ -133,7 +134,10 @@ impl Archived {
             change(config.archive.as_mut().unwrap());
         })
         .await;
-        let (name, uuid, segment_bytes) = ("flights".to_owned(), ChannelUuid(1), SEGMENT_BYTES.into());
+
+        let name = "flights".to_owned();
+        let uuid = ChannelUuid(1);
+        let segment_bytes = SEGMENT_BYTES.into();
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };
         let log = LogId { generation: cluster.create(new).await, partition: Partition(0) };
         let this = Self { cluster, store, disk, log, backups: AtomicU64::new(0) };
@@ -169,7 +173,9 @@ impl Archived {
     async fn try_backup(&self) -> Result<(), String> {
         let group = self.cluster.group_of(self.log);
         let token = self.backups.fetch_add(1, Ordering::Relaxed);
-        let (name, channels, saved) = (token.to_string(), vec!["flights".to_owned()], Vec::new());
+        let name = token.to_string();
+        let channels = vec!["flights".to_owned()];
+        let saved = Vec::new();
         let step = BackupStep { name, token, channels, reads_back: true, group, saved };
         self.take_step(step, None).await.map(drop)
     }
@@ -235,7 +241,9 @@ impl Archived {
 #[tokio::test(flavor = "multi_thread")]
 async fn by_default_a_full_disk_removes_no_record_that_the_archive_lacks() {
     let archived = Archived::start(|_| {}).await;
-    let (name, uuid, segment_bytes) = ("clock".to_owned(), ChannelUuid(2), SEGMENT_BYTES.into());
+    let name = "clock".to_owned();
+    let uuid = ChannelUuid(2);
+    let segment_bytes = SEGMENT_BYTES.into();
     let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };
     let other = LogId { generation: archived.cluster.create(new).await, partition: Partition(0) };
     archived.append(other).await;
@@ -248,6 +256,7 @@ async fn by_default_a_full_disk_removes_no_record_that_the_archive_lacks() {
         archived.configure(other, Setting::RetentionRecords, kept).await;
         archived.cluster.until("retention removes more", || archived.start_and_end(other).0 > before).await;
     }
+
     assert_eq!((archived.start_and_end(archived.log).0, archived.skipped()), (Offset(0), 0));
     assert!(archived.cluster.node(0).reader(archived.log).unwrap().start() <= Offset(20));
 }
@@ -255,9 +264,11 @@ async fn by_default_a_full_disk_removes_no_record_that_the_archive_lacks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expire() {
     let archived = Archived::start(|archive| archive.when_disk_full = WhenDiskFull::Remove).await;
-    let (cluster, log) = (&archived.cluster, archived.log);
+    let cluster = &archived.cluster;
+    let log = archived.log;
     archived.fill_the_disk().await;
     cluster.until("the node reports a gap", || archived.skipped() > 0).await;
+
     let (start, _) = archived.start_and_end(log);
     assert_eq!(archived.skipped(), start.get() - 20, "the archive has the records below 20");
     let first_file = cluster.node(0).reader(log).unwrap().segment_path(Offset(20));
@@ -273,9 +284,11 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
     for name in archived.archive().backups().await.unwrap() {
         archived.archive().remove_backup(&name).await.unwrap();
     }
+
     // This keeps the records from 15 on, so only some of those before the gap expire.
     let kept = i64::try_from(end.get() - 15).unwrap();
     archived.configure(log, Setting::RetentionRecords, kept).await;
+
     let expired = async {
         while archived.oldest_archived().await == Some(Offset(0)) {
             cluster.something_changes().await;
@@ -284,6 +297,7 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
     timeout(TIMEOUT, expired).await.expect("retention removes records before the gap");
     assert!(archived.oldest_archived().await.is_some_and(|oldest| oldest <= Offset(15)));
     assert_eq!(archived.start_and_end(log).0, start);
+
     let metrics = archived.metrics();
     let removed = metrics.removed_by(Setting::RetentionRecords).unwrap();
     assert!(removed.records.get() > 0 && removed.bytes.get() > 0, "{removed:?}");
@@ -294,10 +308,12 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lag_grows_while_the_store_is_unavailable() {
     let archived = Archived::start(|_| {}).await;
-    let (cluster, metrics) = (&archived.cluster, archived.metrics());
+    let cluster = &archived.cluster;
+    let metrics = archived.metrics();
     archived.store.refuses.store(true, Ordering::Relaxed);
     archived.append(archived.log).await;
     cluster.until("uploads fail", || metrics.archive_failures.get() > 0).await;
+
     let lag = metrics.archive_lag_s.get();
     cluster.until("the lag grows", || metrics.archive_lag_s.get() > lag).await;
 
@@ -315,8 +331,11 @@ async fn the_lag_is_unknown_and_then_high_while_a_new_leader_cannot_list_the_arc
     archived.cluster.stop(0).await;
     archived.cluster.start(0).await;
     archived.cluster.ready().await;
-    let (cluster, lag) = (&archived.cluster, || archived.report().lag_seconds);
+
+    let cluster = &archived.cluster;
+    let lag = || archived.report().lag_seconds;
     cluster.until("the lag is unknown", || lag().is_none()).await;
+
     let is_high = || {
         cluster.clock.jump(Duration::from_secs(1));
         lag() > Some(0)
@@ -329,12 +348,14 @@ async fn the_lag_is_unknown_and_then_high_while_a_new_leader_cannot_list_the_arc
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_ends_after_its_tool_although_the_store_hangs() {
     let archived = Archived::start(|_| {}).await;
-    let (cluster, store) = (&archived.cluster, &archived.store);
+    let cluster = &archived.cluster;
+    let store = &archived.store;
     *store.hanging.lock().unwrap() = Some(Vec::new());
     archived.append(archived.log).await;
     cluster.until("the pass waits for the store", || store.is_awaited("")).await;
 
-    let (name, group) = ("gone".to_owned(), cluster.group_of(archived.log));
+    let name = "gone".to_owned();
+    let group = cluster.group_of(archived.log);
     let step =
         BackupStep { name, token: 1, channels: Vec::new(), reads_back: true, group, saved: Vec::new() };
     cluster.node(0).back_up(step, None, None).await.unwrap();
@@ -362,6 +383,7 @@ async fn a_damaged_manifest_is_replaced_before_the_node_removes_its_segment() {
         .cluster
         .until("the node removes records", || node.reader(log).unwrap().start() > Offset(0))
         .await;
+
     let read = node.archive_reader().unwrap().read(log, Offset(0), 1).await;
     assert_eq!(read.unwrap().next, Offset(1));
 }
@@ -371,13 +393,17 @@ async fn a_damaged_manifest_is_replaced_before_the_node_removes_its_segment() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_start_of_another_log_removes_no_record() {
     let mut archived = Archived::start(|_| {}).await;
-    let (log, archive, store) = (archived.log, archived.archive(), Arc::clone(&archived.store));
+    let log = archived.log;
+    let archive = archived.archive();
+    let store = Arc::clone(&archived.store);
     archived.append(log).await;
     archived.back_up().await;
+
     let local_start = || archived.cluster.node(0).reader(log).unwrap().start();
     archived.cluster.until("only the archive has some records", || local_start() >= Offset(8)).await;
     archived.cluster.stop(0).await;
     archive.record_start(LogId { partition: Partition(9), ..log }, Offset(8), &[]).await.unwrap();
+
     let other =
         store.list("").await.unwrap().into_iter().find(|object| object.name.ends_with(".start")).unwrap();
     let content = store.get(&other.name, other.len).await.unwrap();
@@ -402,7 +428,9 @@ async fn drills_succeed_until_an_object_is_modified() {
     let log = archived.log;
     archived.append(log).await;
     archived.back_up().await;
-    let (cluster, metrics) = (&archived.cluster, archived.metrics());
+
+    let cluster = &archived.cluster;
+    let metrics = archived.metrics();
     cluster
         .until("only the archive has some", || cluster.node(0).reader(log).unwrap().start() > Offset(0))
         .await;
@@ -424,10 +452,13 @@ async fn a_failed_drill_stays_over_a_restart_until_a_backup_or_a_drill_has_read_
         let log = archived.log;
         archived.append(log).await;
         archived.back_up().await;
+
         // While the file exists, a drill that fails repairs the archive from it.
         let first = archived.cluster.node(0).reader(log).unwrap().segment_path(Offset(0));
         archived.cluster.until("only the archive has the first segment", || !first.exists()).await;
-        let (objects, part) = (Arc::clone(&archived.store), format!("/pieces/{log}/{:020}-", 0));
+
+        let objects = Arc::clone(&archived.store);
+        let part = format!("/pieces/{log}/{:020}-", 0);
         let all = objects.list("").await.unwrap();
         let piece = all.iter().find(|object| object.name.contains(&part)).unwrap();
         let intact = objects.get(&piece.name, piece.len).await.unwrap();
@@ -438,6 +469,7 @@ async fn a_failed_drill_stays_over_a_restart_until_a_backup_or_a_drill_has_read_
         if !drills_again {
             archived.cluster.config_mut(0).archive.as_mut().unwrap().drill_every = None;
         }
+
         archived.cluster.start(0).await;
         let has_failed = || archived.report().drill.is_some_and(|drill| drill.error.is_some());
         archived.cluster.until("the failure is known again", has_failed).await;
@@ -483,6 +515,7 @@ async fn a_drill_fails_if_the_archive_has_lost_a_segment() {
     let log = archived.log;
     archived.append(log).await;
     archived.back_up().await;
+
     let cluster = &archived.cluster;
     cluster
         .until("only the archive has some", || cluster.node(0).reader(log).unwrap().start() > Offset(0))
@@ -499,7 +532,8 @@ async fn a_drill_fails_if_the_archive_has_lost_a_segment() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_with_a_full_disk_takes_two_checkpoints() {
     let archived = Archived::start(|_| {}).await;
-    let (cluster, group) = (&archived.cluster, archived.cluster.group_of(archived.log));
+    let cluster = &archived.cluster;
+    let group = archived.cluster.group_of(archived.log);
     cluster.append(archived.log, "the only one").await;
     let last = cluster.node(0).status(group).unwrap().last;
     archived.disk.full.store(true, Ordering::Relaxed);

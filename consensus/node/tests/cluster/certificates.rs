@@ -31,7 +31,9 @@ async fn a_revoked_node_is_out_until_it_has_a_new_certificate_and_a_thief_cannot
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     cluster.append(log, "before").await;
-    let (stolen, incarnation) = (credentials(&mut cluster, 2), cluster.node(2).identity().incarnation);
+
+    let stolen = credentials(&mut cluster, 2);
+    let incarnation = cluster.node(2).identity().incarnation;
     let revocation = Revocation { time: TimestampMs(0), note: String::new() };
     let revoke = AccessChange::Revoke { id: stolen.own().id, revocation };
     cluster.propose(GroupId::META, || Command::Meta(MetaCommand::ChangeAccess(revoke.clone()))).await;
@@ -47,6 +49,7 @@ async fn a_revoked_node_is_out_until_it_has_a_new_certificate_and_a_thief_cannot
         assert_eq!(cluster.node(thief).transport().unwrap().reachable(), []);
         metrics.handshakes_failed.get() >= 8
     };
+
     cluster.until("the thief is refused again and again", is_refused).await;
     assert_eq!(cluster.node(thief).catalogue().origin(), None, "it has learned nothing");
     cluster.kill(thief).await;
@@ -65,6 +68,7 @@ async fn a_dropped_authority_ends_its_connections_and_the_others_go_on() {
     let both = [cluster.authority.cert_pem(), new.cert_pem()].concat();
     let nodes = [0, 1, 2].map(|number| credentials(&mut cluster, number));
     let pairs = [0, 1, 2].map(|node| new.issue_node(NodeId(node)).unwrap());
+
     // Node 2 trusts both, but keeps a certificate of the old authority.
     renew(&nodes[2], &both, &cluster.authority.issue_node(NodeId(2)).unwrap());
     for ca in [both.as_str(), new.cert_pem()] {
@@ -72,6 +76,7 @@ async fn a_dropped_authority_ends_its_connections_and_the_others_go_on() {
         renew(&nodes[0], ca, &pairs[0]);
         renew(&nodes[1], ca, &pairs[1]);
     }
+
     node_2_is_out(&cluster).await;
     cluster.append(log, "after").await;
     renew(&nodes[2], new.cert_pem(), &pairs[2]);

@@ -84,6 +84,7 @@ fn items_added_while_another_thread_finishes_are_processed() {
                 })
             })
             .collect();
+
         for producer in producers {
             producer.join().unwrap();
         }
@@ -108,6 +109,7 @@ fn items_left_by_a_producer_are_processed_by_the_queue_thread() {
                 }
             })
         };
+
         let producers: Vec<_> = (0..2)
             .map(|producer| {
                 let queue = Arc::clone(&queue);
@@ -125,6 +127,7 @@ fn items_left_by_a_producer_are_processed_by_the_queue_thread() {
                 })
             })
             .collect();
+
         for producer in producers {
             producer.join().unwrap();
         }
@@ -145,7 +148,8 @@ fn offers_stop_at_the_limits_and_at_the_end() {
         let offered = Arc::new(AtomicUsize::new(0));
         let producers: Vec<_> = (0..2)
             .map(|producer| {
-                let (queue, offered) = (Arc::clone(&queue), Arc::clone(&offered));
+                let queue = Arc::clone(&queue);
+                let offered = Arc::clone(&offered);
                 thread::spawn(move || match queue.offer((producer, 0), 60) {
                     Ok(()) => {
                         offered.fetch_add(1, Ordering::SeqCst);
@@ -155,6 +159,7 @@ fn offers_stop_at_the_limits_and_at_the_end() {
                 })
             })
             .collect();
+
         queue.close();
         for producer in producers {
             producer.join().unwrap();

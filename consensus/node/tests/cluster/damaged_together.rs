@@ -60,7 +60,8 @@ async fn until_settled(cluster: &Cluster) {
     let is_settled = || {
         let (known, since) = &mut *last_change.borrow_mut();
         if *known != positions() {
-            (*known, *since) = (positions(), now());
+            *known = positions();
+            *since = now();
         }
         known.iter().all(|(applied, last)| applied == last) && now().saturating_sub(*since).as_secs() >= 3
     };
@@ -92,12 +93,14 @@ async fn damaged_entries_that_checkpoints_cover_cost_nothing() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     fill(&cluster, log, &ALL).await;
+
     let before = cluster.voters_are(&ALL).await;
     // Node 2 stops first, so that the last record is likely the last entry of its raft log.
     for (node, record) in [(2, RECORDS - 1), (1, 5), (0, 0)] {
         cluster.stop(node).await;
         cluster.damage_entry(node, &text(record));
     }
+
     for node in ALL {
         cluster.start(node).await;
         let statuses = cluster.node(node).group_status();
@@ -114,6 +117,7 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     fill(&cluster, log, &ALL).await;
+
     let before = cluster.voters_are(&ALL).await;
     until_settled(&cluster).await;
     let damage =
@@ -122,16 +126,19 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
         cluster.stop(node).await;
         cluster.damage_batch(node, &text(record), part);
     }
+
     // `tidelog cluster recover` sees what a start would see.
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let evidence = majority::replica_evidence(&storage, &cluster.data(0), NOW).unwrap();
     assert!(evidence.iter().all(|replica| replica.condition == Condition::Intact), "{evidence:?}");
     for node in ALL {
         cluster.start(node).await;
-        let (statuses, notes) = (cluster.node(node).group_status(), cluster.node(node).recovery_notes());
+        let statuses = cluster.node(node).group_status();
+        let notes = cluster.node(node).recovery_notes();
         assert!(statuses.iter().all(|status| status.halted.is_none()), "{statuses:?}");
         assert_eq!(notes.iter().any(|note| note.contains("begins after the damage")), node > 0, "{notes:?}");
     }
+
     commits(&cluster, log, &ALL).await;
     assert_eq!(cluster.voters_are(&ALL).await, before);
 }
@@ -148,6 +155,7 @@ async fn a_follower_gets_a_snapshot_instead_of_damaged_entries() {
     for node in [0, 1] {
         cluster.damage_entry(node, &text(3 + node));
     }
+
     cluster.start(2).await;
     commits(&cluster, log, &ALL).await;
     assert_eq!(cluster.voters_are(&ALL).await, before);
@@ -164,9 +172,11 @@ async fn replicas_with_different_damaged_entries_repair_each_other() {
     for node in ALL {
         cluster.kill(node).await;
     }
+
     for node in ALL {
         cluster.damage_entry(node, &text(2 + 3 * node));
     }
+
     for node in ALL {
         cluster.start(node).await;
     }
@@ -190,13 +200,16 @@ fn damage_only(cluster: &Cluster, group: GroupId, nodes: &[usize]) {
         let replicas = majority::replica_evidence(&storage, &copy, NOW).unwrap();
         replicas.iter().all(|replica| replica.group == group || replica.condition == Condition::Intact)
     };
+
     for record in (2..RECORDS - 1).map(text) {
         for node in nodes {
             cluster.damage_entry(*node, &record);
         }
+
         if nodes.iter().all(spares_others) {
             return;
         }
+
         let damaged = record.replacen('r', "?", 1);
         for node in nodes {
             cluster.overwrite_from_entry(*node, &damaged, record.as_bytes());
@@ -213,15 +226,18 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     let group = cluster.group_of(log);
     until_upgraded(&cluster, log).await;
     cluster.kill(0).await;
+
     let opened = cluster.node(1).read_index(group, TIMEOUT).await.unwrap();
     fill(&cluster, log, &[1, 2]).await;
     for node in [1, 2] {
         cluster.kill(node).await;
     }
+
     damage_only(&cluster, group, &[1, 2]);
     for node in ALL {
         cluster.start(node).await;
     }
+
     for node in [1, 2] {
         // Only the segments have the entries after the damaged one.
         let shows_more = || {
@@ -250,6 +266,7 @@ async fn a_group_continues_on_the_halted_replica_whose_segments_have_most() {
             })
             .await;
     }
+
     let catalogue = cluster.node(0).catalogue();
     assert!((1..=3).all(|replica| !catalogue.is_lost(group, ReplicaId(replica))), "{catalogue:?}");
     for node in ALL {
@@ -278,15 +295,18 @@ async fn a_recovery_keeps_a_copy_of_discarded_entries_and_admits_their_producers
     for node in ALL {
         cluster.kill(node).await;
     }
+
     let (left, _) = recover(&cluster, 1, &[0, 2]);
 
-    let (copy, last) = (left.old_raft_log.unwrap(), text(RECORDS - 1));
+    let copy = left.old_raft_log.unwrap();
+    let last = text(RECORDS - 1);
     let has_last = |name: &str| {
         let file = OsStorage.open(&copy.join(name), OpenMode::Read).unwrap();
         let len = usize::try_from(file.len().unwrap().min(1 << 20)).unwrap();
         let bytes = file.read(Position::ZERO, len).unwrap();
         bytes.windows(last.len()).any(|window| window == last.as_bytes())
     };
+
     assert!(
         OsStorage
             .list(&copy)
@@ -308,6 +328,7 @@ async fn a_recovery_cancels_the_replacement_of_its_replica() {
     for lost in [ReplicaId(2), ReplicaId(3)] {
         cluster.propose(GroupId::META, || Command::Meta(MetaCommand::ReplaceReplica { group, lost })).await;
     }
+
     cluster.knows(1, "the replacements", |known| known.is_lost(group, ReplicaId(3))).await;
     for node in ALL {
         cluster.kill(node).await;
@@ -327,22 +348,27 @@ async fn a_recovery_cancels_the_replacement_of_its_replica() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovered_replica_does_not_give_way_to_a_successor_that_its_group_had_taken_in() {
     let (mut cluster, log, group) = two_halted_replicas_have_more().await;
-    let (lost, index) = (ReplicaId(2), cluster.status(1, group).await.durable.index);
+    let lost = ReplicaId(2);
+    let index = cluster.status(1, group).await.durable.index;
     let node = cluster.node(1).identity().node;
     cluster.kill(1).await;
     cluster.propose(GroupId::META, || Command::Meta(MetaCommand::ReplaceReplica { group, lost })).await;
     cluster.knows(0, "the replacement", |known| known.is_lost(group, lost)).await;
+
     let (successor, _) = cluster.node(0).catalogue().group(group).unwrap().on(node).unwrap();
-    let (voters, learners) = ((1..=3).map(ReplicaId).collect(), vec![successor]);
+    let voters = (1..=3).map(ReplicaId).collect();
+    let learners = vec![successor];
     let report = MetaCommand::ReportMembers { group, index, voters, outgoing: Vec::new(), learners };
     assert_eq!(cluster.propose(GroupId::META, || Command::Meta(report.clone())).await, Outcome::Noted);
     for node in [0, 2] {
         cluster.kill(node).await;
     }
+
     recover(&cluster, 1, &[0, 2]);
     for node in ALL {
         cluster.start(node).await;
     }
+
     let is_new =
         |known: &Catalogue| known.group(group).unwrap().reported.as_ref().is_some_and(|it| it.index > index);
     let runs = || cluster.node(1).status(group).map(|status| status.replica);
@@ -359,7 +385,8 @@ async fn a_recovered_replica_does_not_give_way_to_a_successor_that_its_group_had
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_its_raft_log_keeps_a_group_that_has_no_majority_without_it() {
     let mut cluster = Cluster::bootstrap(3).await;
-    let (name, uuid) = ("flights".to_owned(), ChannelUuid(1));
+    let name = "flights".to_owned();
+    let uuid = ChannelUuid(1);
     let new = NewChannel { name, uuid, partitions: 1, replicas: Some(1), segment_bytes: 1 << 20 };
     let log = LogId { generation: cluster.create(new).await, partition: Partition(0) };
     let node = ALL.into_iter().find(|node| cluster.node(*node).reader(log).is_some()).unwrap();
@@ -367,6 +394,7 @@ async fn a_node_without_its_raft_log_keeps_a_group_that_has_no_majority_without_
     cluster.stop(node).await;
     cluster.lose_raft_log(node);
     cluster.start(node).await;
+
     let waits = || cluster.node(node).unknown_because().is_some_and(|why| why.starts_with("E1160"));
     let gives_up = || cluster.node(node).watch_reformat().borrow().is_some();
     cluster.until("the node decides", || waits() || gives_up()).await;
@@ -389,11 +417,14 @@ async fn a_channel_that_is_newer_than_the_catalogue_of_its_node_is_recovered_wit
     for node in ALL {
         cluster.stop(node).await;
     }
+
     for node in ALL {
         cluster.start(node).await;
     }
+
     cluster.ready().await;
-    let (name, uuid) = ("flights".to_owned(), ChannelUuid(1));
+    let name = "flights".to_owned();
+    let uuid = ChannelUuid(1);
     let new = NewChannel { name, uuid, partitions: 1, replicas: Some(1), segment_bytes: 1 << 20 };
     let log = LogId { generation: cluster.create(new).await, partition: Partition(0) };
     let node = ALL.into_iter().find(|node| cluster.node(*node).reader(log).is_some()).unwrap();
@@ -426,14 +457,17 @@ async fn a_cluster_continues_from_checkpoints_and_segments_after_all_raft_logs_a
     for node in ALL {
         cluster.stop(node).await;
     }
+
     for node in ALL {
         cluster.start(node).await;
     }
+
     fill(&cluster, log, &ALL).await;
     for node in ALL {
         cluster.kill(node).await;
         cluster.lose_raft_log(node);
     }
+
     // The recovery begins on the node with the newest catalogue.
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let meta =
@@ -449,7 +483,8 @@ async fn a_cluster_continues_from_checkpoints_and_segments_after_all_raft_logs_a
 /// Flips a bit in the first segment of a stopped node, `distance` bytes after the text of a record.
 fn flip_after(cluster: &Cluster, node: usize, log: LogId, record: usize, distance: usize) {
     let path = cluster.data(node).join("logs").join(log.to_string()).join(file_name(Offset::ZERO));
-    let (bytes, text) = (read_whole(&OsStorage, &path, 64 << 20).unwrap(), text(record));
+    let bytes = read_whole(&OsStorage, &path, 64 << 20).unwrap();
+    let text = text(record);
     let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap() + distance;
     let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
     file.write_at(Position(at.try_into().unwrap()), &[&[bytes[at] ^ 1]]).unwrap();
@@ -466,18 +501,21 @@ async fn killed_with_only_a_reference_to(record: usize) -> (Cluster, LogId, Vec<
         let log = cluster.create_channel("flights", 1).await;
         let written_once = |cluster: &Cluster| cluster.node(0).metrics().written_once_bytes.get();
         let mut expected = Vec::new();
+
         while written_once(&cluster) == 0 {
             assert!(expected.len() < 2_000, "the node writes nothing once");
             cluster.node(0).request_checkpoints();
             cluster.append(log, "before").await;
             expected.push("before".to_owned());
         }
+
         // A checkpoint that was under way could cover the later records.
         until_settled(&cluster).await;
         fill(&cluster, log, &ALL).await;
         for node in ALL {
             cluster.kill(node).await;
         }
+
         if cluster.find_in_raft_log(0, &text(record)).is_none() {
             return (cluster, log, expected);
         }

@@ -54,8 +54,10 @@ impl Storage for FaultyDisk {
         if !is_in_a_log(path) {
             return Ok(file);
         }
+
         let inode = OsStorage.facts(path)?.inode;
-        let (refuses, unreadable) = (Arc::clone(&self.refuses_writes), Arc::clone(&self.unreadable));
+        let refuses = Arc::clone(&self.refuses_writes);
+        let unreadable = Arc::clone(&self.unreadable);
         Ok(Arc::new(Segment { file, refuses, inode, unreadable }))
     }
 
@@ -187,7 +189,8 @@ async fn one_full_disk_moves_leadership_and_two_stop_appends_until_space_is_free
     let disks = FaultyDisk::for_each_of(3);
     let cluster = three_on(&disks).await;
     let log = cluster.create_channel("flights", 1).await;
-    let (group, first) = (cluster.group_of(log), cluster.leader_of(log).await);
+    let group = cluster.group_of(log);
+    let first = cluster.leader_of(log).await;
     cluster.append(log, "before").await;
 
     disks[first].full.store(true, Ordering::Relaxed);
@@ -223,6 +226,7 @@ async fn a_leader_refuses_appends_while_both_other_disks_are_full() {
     let cluster = three_on(&disks).await;
     let log = cluster.create_channel("flights", 1).await;
     cluster.append(log, "before").await;
+
     let refused = async {
         loop {
             // If another node takes over, its disk has free space, and the other two are full.
@@ -246,7 +250,9 @@ async fn a_replica_recovers_by_itself_after_a_disk_error_ends() {
     let cluster = three_on(&disks).await;
     let log = cluster.create_channel("flights", 1).await;
     cluster.append(log, "before").await;
-    let (group, refused) = (cluster.group_of(log), cluster.leader_of(log).await);
+
+    let group = cluster.group_of(log);
+    let refused = cluster.leader_of(log).await;
     disks[refused].refuses_writes.store(true, Ordering::Relaxed);
     // The first append is committed, but only the other nodes know its outcome. It must still be
     // answered.
@@ -270,6 +276,7 @@ async fn the_installation_of_a_snapshot_is_finished_after_a_disk_error_ends() {
         let log = cluster.create_channel("flights", 1).await;
         cluster.append(log, "before").await;
         cluster.caught_up(AWAY, log, Offset(1)).await;
+
         let group = cluster.group_of(log);
         cluster.kill(AWAY).await;
         cluster.until_compacted(log).await;
@@ -282,6 +289,7 @@ async fn the_installation_of_a_snapshot_is_finished_after_a_disk_error_ends() {
             cluster.start(AWAY).await;
             stopped_by(&cluster, AWAY, group, "E12").await;
         }
+
         disks[AWAY].refuses_renames.store(false, Ordering::Relaxed);
         cluster.records(log, &[0, AWAY]).await;
     }
@@ -297,6 +305,7 @@ async fn damaged_bytes_are_fetched_from_another_replica_while_writes_go_on() {
     cluster.append_numbered(log, 200).await;
     cluster.caught_up(DAMAGED, log, Offset(200)).await;
     cluster.stop(DAMAGED).await;
+
     let dir = cluster.data_dir(DAMAGED).join("logs").join(log.generation.to_string());
     let path = dir.join(log.partition.to_string()).join("00000000000000000000.seg");
     let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
@@ -309,6 +318,7 @@ async fn damaged_bytes_are_fetched_from_another_replica_while_writes_go_on() {
     let reader = cluster.node(DAMAGED).reader(log).unwrap();
     assert!((0..200).any(|offset| reader.read(Offset(offset), 1).is_err()), "nothing is damaged");
     assert!(!reader.damage().is_empty());
+
     drop(reader);
     let mended = async {
         while cluster.node(DAMAGED).reader(log).is_none_or(|reader| !reader.damage().is_empty()) {
@@ -331,6 +341,7 @@ async fn the_first_damage_found_causes_one_repair_of_the_whole_log() {
     for number in 0..12 {
         cluster.append(log, &format!("record {number} {large}")).await;
     }
+
     cluster.caught_up(DAMAGED, log, Offset(12)).await;
     cluster.stop(DAMAGED).await;
     let dir = cluster.data_dir(DAMAGED).join("logs").join(log.generation.to_string());
@@ -341,12 +352,14 @@ async fn the_first_damage_found_causes_one_repair_of_the_whole_log() {
         let file = OsStorage.open(&dir.join(&segment.name), OpenMode::ReadWrite).unwrap();
         file.write_at(Position(100_000), &[&[0xa5; 300]]).unwrap();
     }
+
     cluster.start(DAMAGED).await;
     cluster.caught_up(DAMAGED, log, Offset(12)).await;
 
     let reader = cluster.node(DAMAGED).reader(log).unwrap();
     assert!(reader.read(Offset(0), 1).is_err(), "one read, of the first segment");
     drop(reader);
+
     let installed = || cluster.node(DAMAGED).metrics().snapshots_installed.get();
     // Nothing is appended meanwhile. Otherwise the replica could miss compacted entries during its
     // restart, and install another snapshot.
@@ -375,9 +388,11 @@ async fn records_that_the_disk_cannot_read_are_fetched_from_another_replica() {
     .await;
     let log = cluster.create_channel("flights", 1).await;
     let large = "x".repeat(300_000);
+
     for number in 0..8 {
         cluster.append(log, &format!("record {number} {large}")).await;
     }
+
     cluster.caught_up(DAMAGED, log, Offset(8)).await;
     let path = cluster.node(DAMAGED).reader(log).unwrap().segment_path(Offset(0));
     let inode = || OsStorage.facts(&path).map_or(0, |facts| facts.inode);
@@ -398,7 +413,9 @@ async fn a_single_node_reports_what_the_disk_refuses_until_it_reads_it_again() {
     .await;
     let log = cluster.create_channel("flights", 1).await;
     cluster.append(log, "record").await;
-    let (node, reader) = (cluster.node(0), cluster.node(0).reader(log).unwrap());
+
+    let node = cluster.node(0);
+    let reader = cluster.node(0).reader(log).unwrap();
     disk.unreadable.store(OsStorage.facts(&reader.segment_path(Offset(0))).unwrap().inode, Ordering::Relaxed);
     cluster.until("a scrub is refused", || node.readers().refused_logs() == [log]).await;
     disk.unreadable.store(0, Ordering::Relaxed);

@@ -82,6 +82,7 @@ async fn a_snapshot_removes_an_older_generation_of_the_channel() {
     cluster.caught_up(AWAY, old, Offset(20)).await;
     cluster.kill(AWAY).await;
     cluster.delete(old.generation).await;
+
     let new = cluster.create_in_group("flights").await;
     assert_ne!(new.generation, old.generation);
     cluster.append_many(new, "new", 7).await;
@@ -101,6 +102,7 @@ async fn replay_removes_an_older_generation_of_the_channel() {
     cluster.caught_up(AWAY, old, Offset(20)).await;
     cluster.kill(AWAY).await;
     cluster.delete(old.generation).await;
+
     let new = cluster.create_in_group("flights").await;
     cluster.append_many(new, "new", 7).await;
     cluster.start(AWAY).await;
@@ -114,6 +116,7 @@ async fn a_record_for_an_older_generation_does_not_appear_in_the_newer_one() {
     let cluster = Cluster::bootstrap_with(1, |config| config.data_groups = 1).await;
     let old = cluster.create_channel("flights", 1).await;
     cluster.append_many(old, "old", 3).await;
+
     let group = cluster.group_of(old);
     cluster.delete(old.generation).await;
     let new = cluster.create_channel("flights", 1).await;
@@ -134,11 +137,13 @@ async fn records_purged_while_a_follower_was_away_do_not_return() {
     cluster.append_many(log, "old", 30).await;
     cluster.caught_up(AWAY, log, Offset(30)).await;
     cluster.kill(AWAY).await;
+
     let group = cluster.group_of(log);
     let purged = cluster
         .propose(group, || Command::Log { log, command: LogCommand::SetLogStart { start: Offset(30) } })
         .await;
     assert!(matches!(purged, Outcome::LogStartSet { .. }), "{purged:?}");
+
     cluster.until_compacted(log).await;
     cluster.start(AWAY).await;
     let values = cluster.records(log, &[0, AWAY]).await;
@@ -159,6 +164,7 @@ async fn a_follower_without_its_segments_refuses_reads_and_gets_them_back() {
     let log = cluster.create_channel("flights", 1).await;
     cluster.append_many(log, "old", 60).await;
     cluster.caught_up(AWAY, log, Offset(60)).await;
+
     let replica = cluster.status(AWAY, cluster.group_of(log)).await.replica;
     cluster.stop(AWAY).await;
     cluster.lose_segments(AWAY);
@@ -166,12 +172,14 @@ async fn a_follower_without_its_segments_refuses_reads_and_gets_them_back() {
     for node in 0..AWAY {
         cluster.kill(node).await;
     }
+
     cluster.start(AWAY).await;
     let refused = cluster.node(AWAY).reader(log).unwrap().read(Offset(3), 1 << 20);
     assert!(refused.is_err(), "they were lost");
     for node in 0..AWAY {
         cluster.start(node).await;
     }
+
     cluster.append(log, "meanwhile").await;
     assert_eq!(cluster.records(log, &[0, AWAY]).await.len(), 61);
     assert_eq!(cluster.status(AWAY, cluster.group_of(log)).await.replica, replica, "it forgot no promise");

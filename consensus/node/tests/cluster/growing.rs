@@ -20,10 +20,12 @@ async fn a_cluster_of_one_grows_to_three_while_it_is_written() {
         }
         cluster.join().await;
     }
+
     for _ in 0..40 {
         cluster.append(log, &format!("record {written}")).await;
         written += 1;
     }
+
     cluster.voters_are(&[0, 1, 2]).await;
     let expected: Vec<_> = (0..written).map(|number| format!("record {number}")).collect();
     assert_eq!(cluster.records(log, &[0, 1, 2]).await, expected);
@@ -33,6 +35,7 @@ async fn a_cluster_of_one_grows_to_three_while_it_is_written() {
             known.groups().all(|(_, placement)| placement.replicas.len() == 3 && placement.is_settled())
         })
         .await;
+
     // The cluster no longer needs the first node.
     cluster.kill(0).await;
     cluster.append(log, "after").await;
@@ -48,6 +51,7 @@ async fn the_transport_keeps_the_bandwidth_limit_of_the_catalogue() {
     for _ in 0..8 {
         cluster.append(log, &"x".repeat(128 << 10)).await;
     }
+
     let begun = tokio::time::Instant::now();
     cluster.join().await;
     cluster.join().await;
@@ -77,6 +81,7 @@ async fn a_drained_node_leaves_and_the_others_go_on() {
     let log = cluster.create_channel("flights", 1).await;
     cluster.append(log, "before").await;
     cluster.join().await;
+
     let leaving = NodeId(1);
     cluster.propose(GroupId::META, || Command::Meta(MetaCommand::DrainNode { node: leaving })).await;
     cluster

@@ -59,10 +59,13 @@ async fn one_damaged_group_in_the_raft_log_loses_one_replica_and_not_the_node() 
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     cluster.append_numbered(log, 20).await;
-    let (group, before) = (cluster.group_of(log), cluster.voters_are(&[0, 1, 2]).await);
+
+    let group = cluster.group_of(log);
+    let before = cluster.voters_are(&[0, 1, 2]).await;
     for node in [1, 2] {
         cluster.kill(node).await;
     }
+
     damage_group(&cluster.data(2), group);
     // Nobody replaces the lost replica before the test has seen it: the meta group has no leader,
     // and cannot elect one while the clock stands still.
@@ -74,6 +77,7 @@ async fn one_damaged_group_in_the_raft_log_loses_one_replica_and_not_the_node() 
     cluster.clock.stop();
     cluster.start(2).await;
     assert_eq!(halted(&cluster, 2), [group]);
+
     cluster.clock.run();
     // Without this node's vote there would be no majority for that.
     is_registered(&cluster, 2).await;
@@ -99,12 +103,14 @@ async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
     for log in [lost, kept] {
         cluster.append_numbered(log, 20).await;
     }
+
     let group = cluster.group_of(lost);
     cluster.kill(0).await;
     damage_group(&cluster.data(0), group);
     cluster.start(0).await;
     is_registered(&cluster, 0).await;
     assert_eq!(halted(&cluster, 0), [group]);
+
     let told = cluster.node(0).readiness().await.halted;
     assert!(told.iter().all(|(_, why)| why.contains("cluster recover --accept-loss")), "{told:?}");
     cluster.append(kept, "while the other one waits").await;
@@ -122,6 +128,7 @@ async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
     cluster.ready().await;
     assert_eq!(cluster.records(kept, &[0]).await.len(), 21, "nothing of the other groups is given up");
     is_active(&cluster, lost).await;
+
     let outcome = cluster.append(lost, "after").await;
     assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(20), .. }), "{outcome:?}");
     assert_eq!(cluster.records(lost, &[0]).await.len(), 21);
@@ -136,12 +143,14 @@ async fn logs_whose_checkpoints_are_gone_stay() {
     let mut cluster = Cluster::bootstrap(1).await;
     let log = cluster.create_channel("flights", 1).await;
     cluster.append_numbered(log, 20).await;
+
     let group = cluster.group_of(log);
     cluster.stop(0).await;
     let dir = cluster.data(0).join("checkpoints").join(group.to_string());
     for found in OsStorage.list(&dir).unwrap() {
         OsStorage.remove(&dir.join(&found.name)).unwrap();
     }
+
     cluster.start(0).await;
     is_registered(&cluster, 0).await;
     // The stop writes a checkpoint of the meta group.
@@ -167,15 +176,19 @@ async fn a_single_node_keeps_the_records_of_a_group_whose_checkpoints_are_lost()
         let mut cluster = Cluster::bootstrap(1).await;
         let log = cluster.create_channel("flights", 1).await;
         cluster.append_numbered(log, 20).await;
-        let (group, before) = (cluster.group_of(log), cluster.records(log, &[0]).await);
+
+        let group = cluster.group_of(log);
+        let before = cluster.records(log, &[0]).await;
         if stops {
             cluster.stop(0).await;
         } else {
             cluster.kill(0).await;
         }
+
         damage_checkpoints(&cluster.data(0), group);
         cluster.start(0).await;
         assert_eq!(halted(&cluster, 0), [group]);
+
         let told = cluster.node(0).readiness().await.halted;
         assert!(told.iter().all(|(_, why)| why.contains("cluster recover --accept-loss")), "{told:?}");
         cluster.stop(0).await;
@@ -193,6 +206,7 @@ async fn a_single_node_keeps_the_records_of_a_group_whose_checkpoints_are_lost()
         cluster.start(0).await;
         cluster.ready().await;
         assert_eq!(cluster.records(log, &[0]).await, before);
+
         let outcome = cluster.append(log, "after").await;
         assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(20), .. }), "{outcome:?}");
         cluster
@@ -220,6 +234,7 @@ async fn the_only_voter_of_two_nodes_recovers_from_its_checkpoints_and_fills_the
     cluster.stop(0).await;
     cluster.lose_raft_log(0);
     cluster.start(0).await;
+
     let told = cluster.node(0).readiness().await.halted;
     assert!(told.iter().all(|(_, why)| why.contains("cluster recover --accept-loss")), "{told:?}");
     cluster.kill(0).await;

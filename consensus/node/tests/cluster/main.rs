@@ -61,6 +61,7 @@ async fn a_single_node_keeps_its_records_over_a_restart() {
         let outcome = cluster.append(log, &format!("record {number}")).await;
         assert!(matches!(outcome, Outcome::Appended { base_offset, .. } if base_offset == Offset(number)));
     }
+
     cluster.stop(0).await;
     cluster.start(0).await;
     cluster.ready().await;
@@ -81,6 +82,7 @@ async fn three_nodes_replicate_to_each_other() {
             last = last_offset;
         }
     }
+
     assert_eq!(last, Offset(49));
     assert_eq!(cluster.records(log, &[0, 1, 2]).await.len(), 50);
 }
@@ -94,11 +96,13 @@ async fn a_killed_leader_is_replaced_and_catches_up_when_it_is_back() {
     for number in 0..30 {
         cluster.append(log, &format!("before {number}")).await;
     }
+
     let leader = cluster.leader_of(log).await;
     cluster.kill(leader).await;
     for number in 0..30 {
         cluster.append(log, &format!("after {number}")).await;
     }
+
     cluster.start(leader).await;
     cluster.ready().await;
     let expected: Vec<_> = (0..30)
@@ -118,6 +122,7 @@ async fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
     for node in 0..3 {
         cluster.kill(node).await;
     }
+
     for node in 0..3 {
         cluster.start(node).await;
     }
@@ -141,10 +146,12 @@ async fn leaders_killed_under_load_lose_nothing_acknowledged() {
         let progress = Arc::new(progress);
         let mut producers = JoinSet::new();
         for producer in 0..8 {
-            let (handles, progress) = (cluster.handles(), Arc::clone(&progress));
+            let handles = cluster.handles();
+            let progress = Arc::clone(&progress);
             let name = format!("round {round}, producer {producer}");
             producers.spawn(produce(handles, cluster.group_of(log), log, name, 40, progress));
         }
+
         let enough = timeout(TIMEOUT, produced.wait_for(|count| *count >= 60)).await.map(drop);
         assert!(enough.is_ok(), "the producers got no further");
         let leader = cluster.leader_of(log).await;
@@ -154,6 +161,7 @@ async fn leaders_killed_under_load_lose_nothing_acknowledged() {
         }
         cluster.start(leader).await;
     }
+
     // All others are before this one.
     cluster.append(log, "the last one").await;
     let values = cluster.records(log, &[0, 1, 2]).await;
@@ -182,6 +190,7 @@ async fn a_stopping_node_transfers_leadership() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     cluster.append(log, "before").await;
+
     let group = cluster.group_of(log);
     let transferred = async {
         loop {
@@ -194,6 +203,7 @@ async fn a_stopping_node_transfers_leadership() {
             cluster.ready().await;
         }
     };
+
     let stopped = timeout(TIMEOUT, transferred).await.expect("a stop transfers leadership first");
     assert_ne!(cluster.leader_of(log).await, stopped);
     cluster.append(log, "after").await;
@@ -219,16 +229,19 @@ async fn a_follower_names_the_leader() {
 async fn without_a_quorum_an_append_is_not_acknowledged() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
-    let (group, leader) = (cluster.group_of(log), cluster.fixed_leader_of(log).await);
+    let group = cluster.group_of(log);
+    let leader = cluster.fixed_leader_of(log).await;
     for node in (0..3).filter(|node| *node != leader) {
         cluster.kill(node).await;
     }
+
     let append = || {
         let command = Command::Append { log, append_time: TimestampMs(1), batch: batch("x") };
         cluster.node(leader).submit(group, command, Duration::from_millis(300))
     };
     let unknown = Err(ProposeError::MayHaveCommitted { group });
     assert_eq!(append().await, unknown);
+
     cluster.clock.run();
     let stepped_down = async {
         loop {
@@ -247,8 +260,10 @@ async fn without_a_quorum_an_append_is_not_acknowledged() {
 async fn a_read_barrier_on_a_follower_sees_what_was_acknowledged() {
     let cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
-    let (group, leader) = (cluster.group_of(log), cluster.leader_of(log).await);
+    let group = cluster.group_of(log);
+    let leader = cluster.leader_of(log).await;
     let follower = cluster.node((leader + 1) % 3);
+
     for number in 0..10_u64 {
         cluster.append(log, &format!("record {number}")).await;
         let index = follower.read_index(group, TIMEOUT).await.unwrap();
@@ -269,16 +284,20 @@ async fn a_damaged_raft_log_is_quarantined_and_the_node_starts() {
         config.tuning.apply_version_max = GENESIS_VERSION;
     })
     .await;
+
     let log = cluster.create_channel("flights", 1).await;
     for number in 0..60 {
         cluster.append(log, &format!("{number} {}", "x".repeat(1000))).await;
     }
+
     cluster.caught_up(2, log, Offset(60)).await;
     cluster.kill(2).await;
     cluster.damage_raft_log(2);
     cluster.start(2).await;
+
     let node = cluster.node(2);
-    let (statuses, notes) = (node.group_status(), node.recovery_notes());
+    let statuses = node.group_status();
+    let notes = node.recovery_notes();
     assert!(statuses.iter().all(|status| status.role == Role::Halted), "{statuses:?} {notes:?}");
     assert!(notes.iter().any(|note| note.starts_with("E1102")), "{notes:?}");
     assert!(notes.iter().any(|note| note.contains("moved the raft log to quarantine")), "{notes:?}");
@@ -298,6 +317,7 @@ async fn a_second_channel_of_the_same_name_is_refused() {
         replicas: None,
         segment_bytes: 1 << 20,
     };
+
     let command = || Command::Meta(MetaCommand::create(vec![second.clone()]));
     let outcome = cluster.propose(GroupId::META, command).await;
     let Outcome::ChannelsCreated(created) = outcome else { panic!("{outcome:?}") };
@@ -349,6 +369,7 @@ async fn a_lost_raft_log_is_detected_and_the_other_nodes_continue() {
     cluster.kill(2).await;
     cluster.lose_raft_log(2);
     cluster.start(2).await;
+
     let statuses = cluster.node(2).group_status();
     assert!(statuses.iter().all(|status| status.role == Role::Halted), "{statuses:?}");
     let readiness = cluster.node(2).readiness().await;

@@ -31,6 +31,7 @@ async fn the_last_of_three_continues_with_its_data_and_a_returning_lost_disk_get
     for node in 0..3 {
         cluster.kill(node).await;
     }
+
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let lost = BTreeSet::from([NodeId(1), NodeId(2)]);
     let left = majority::accept(&storage, &cluster.data(0), TimestampMs(1), &lost, &[], &[]);
@@ -42,6 +43,7 @@ async fn the_last_of_three_continues_with_its_data_and_a_returning_lost_disk_get
     cluster.start(0).await;
     cluster.kill(0).await;
     cluster.start(0).await;
+
     let loss = cluster.reported_loss(0).await;
     assert!(
         loss.text.contains("without node 1, node 2") && loss.affected.to_string() == "flights (0)",
@@ -57,6 +59,7 @@ async fn the_last_of_three_continues_with_its_data_and_a_returning_lost_disk_get
             cluster.node(1).unknown_because().is_some_and(|why| why.starts_with("E1127"))
         })
         .await;
+
     // A follower learns from the next message that a record is committed. The last record is in its
     // raft log, but a node that was killed before that message does not serve it.
     let kept = read_all(cluster.node(1), log);

@@ -79,13 +79,17 @@ impl Cluster {
                 config
             })
             .collect();
+
         let nodes = (0..count).map(|_| None).collect();
-        let (incarnations, appends, acknowledged) = (1000, AtomicI16::new(0), Mutex::default());
+        let incarnations = 1000;
+        let appends = AtomicI16::new(0);
+        let acknowledged = Mutex::default();
         let mut cluster =
             Self { configs, nodes, dirs, authority, incarnations, clock, appends, acknowledged };
         for number in 0..count {
             cluster.start(number).await;
         }
+
         cluster.ready().await;
         cluster
     }
@@ -110,6 +114,7 @@ impl Cluster {
         config.metrics = Arc::new(NodeMetrics::default());
         config.start = start;
         port_is_free(config.listen).await;
+
         let started = eventually_async("the directory is free", async || {
             match Box::pin(Node::start(config.clone())).await {
                 // A task that the end of the last run has cancelled still holds the directory.
@@ -126,6 +131,7 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let mut addresses: Vec<_> = self.configs.iter().map(|config| config.listen).collect();
         addresses.extend(free_addresses(1));
+
         let mut config = config(number, &addresses, dir.path(), &self.authority, &self.clock);
         config.start = Start::Join;
         config.tuning = self.configs[0].tuning;
@@ -149,6 +155,7 @@ impl Cluster {
         self.configs.push(config);
         self.dirs.push(dir);
         self.nodes.push(None);
+
         let place = self.nodes.len() - 1;
         self.start(place).await;
         place
@@ -224,7 +231,8 @@ impl Cluster {
 
     /// The same with a given UUID.
     pub(crate) async fn create_channel_with(&self, name: &str, partitions: u32, uuid: u128) -> LogId {
-        let (name, uuid) = (name.to_owned(), ChannelUuid(uuid));
+        let name = name.to_owned();
+        let uuid = ChannelUuid(uuid);
         let new = NewChannel { name, uuid, partitions, replicas: None, segment_bytes: 1 << 20 };
         LogId { generation: self.create(new).await, partition: Partition(0) }
     }
@@ -238,6 +246,7 @@ impl Cluster {
         let [Ok(generation) | Err(Refusal::ChannelExists { generation })] = created[..] else {
             panic!("{created:?}")
         };
+
         for number in (0..self.nodes.len()).filter(|number| self.nodes[*number].is_some()) {
             self.knows(number, "the channel is active", |catalogue| {
                 let channel = catalogue.channel_of(generation);
@@ -256,6 +265,7 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             return;
         }
+
         let nodes: Vec<_> = self.nodes.iter_mut().filter_map(Option::take).collect();
         let ended = async {
             let ending = nodes.into_iter().map(|node| async move { node.abandon().await });
@@ -320,6 +330,7 @@ fn config(
         reserve_bytes: 1 << 20,
         ..NodeTuning::default()
     };
+
     NodeConfig {
         data_dir: dir.join("data"),
         raft_dir: None,

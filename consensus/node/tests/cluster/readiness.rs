@@ -22,9 +22,11 @@ async fn clusters_of_one_two_and_three_become_ready_after_every_kind_of_start() 
         for node in 0..count {
             cluster.kill(node).await;
         }
+
         for node in 0..count {
             cluster.start(node).await;
         }
+
         cluster.ready().await;
         if count == 3 {
             cluster.kill(2).await;
@@ -57,6 +59,7 @@ async fn a_node_that_lost_its_disk_is_ready_only_when_it_votes_and_holds_everyth
         cluster.kill(lost).await;
         cluster.lose_disk(lost);
         cluster.start_as(lost, Start::Join).await;
+
         let node = cluster.node(lost);
         let ready = async {
             loop {
@@ -68,12 +71,14 @@ async fn a_node_that_lost_its_disk_is_ready_only_when_it_votes_and_holds_everyth
                 something_changes_at(node).await;
             }
         };
+
         assert!(timeout(TIMEOUT, ready).await.is_ok(), "{:?}", node.readiness().await);
         // From the first moment at which it is ready.
         assert_eq!(read_all(node, log).len(), 20);
         for status in node.group_status().iter() {
             assert!(status.members.voters.contains(&status.replica), "{status:?}");
         }
+
         // The others may lose their disks next.
         cluster.ready().await;
     }

@@ -19,7 +19,9 @@ async fn damaged_entries_are_dropped_on_all_nodes_and_no_replica_is_replaced() {
     let log = cluster.create_channel("flights", 1).await;
     cluster.append(log, NEEDLE).await;
     cluster.records(log, &[0, 1, 2]).await;
-    let (group, before) = (cluster.group_of(log), cluster.voters_are(&[0, 1, 2]).await);
+
+    let group = cluster.group_of(log);
+    let before = cluster.voters_are(&[0, 1, 2]).await;
     let damaged = cluster.status(DAMAGED, group).await.applied;
     (0..3).for_each(|node| cluster.damage_entry(node, NEEDLE));
 
@@ -28,6 +30,7 @@ async fn damaged_entries_are_dropped_on_all_nodes_and_no_replica_is_replaced() {
         let is_found = || cluster.node(node).metrics().scrub_damage.get() > 0;
         cluster.until("the replica does without the entry", || is_found() && is_dropped()).await;
     }
+
     cluster.stop(DAMAGED).await;
     cluster.start(DAMAGED).await;
     cluster.append(log, "after").await;

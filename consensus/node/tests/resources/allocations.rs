@@ -48,10 +48,12 @@ async fn counted(count: usize) -> u64 {
 /// elections, however slow disk and processors are. `None` if a message was lost, because only a
 /// tick repeats it.
 async fn counted_once(cluster: &Cluster, count: usize, log: LogId, batch: &Bytes) -> Option<u64> {
-    let (group, leader) = (cluster.group_of(log), cluster.fixed_leader_of(log).await);
+    let group = cluster.group_of(log);
+    let leader = cluster.fixed_leader_of(log).await;
     let node = cluster.node(leader);
     let region = Region::new(MEMORY);
     let mut end = Offset(0);
+
     for _ in 0..PROPOSALS {
         let command = Command::Append { log, append_time: TimestampMs(1), batch: batch.clone() };
         let answer = node.submit(group, command, Duration::from_secs(5)).await;
@@ -61,10 +63,12 @@ async fn counted_once(cluster: &Cluster, count: usize, log: LogId, batch: &Bytes
         };
         end = last_offset.plus(1);
     }
+
     cluster.clock.run();
     for number in 0..count {
         cluster.caught_up(number, log, end).await;
     }
+
     let change = region.change();
     Some(u64::try_from(change.allocations + change.reallocations).unwrap() / PROPOSALS)
 }

@@ -69,15 +69,19 @@ async fn excess_load_is_refused_with_a_retry_hint_and_memory_stays_constant() {
     }
 
     let before = resident_bytes();
-    let (mut most_bytes, mut most_waiting, mut moved) = (0, 0, 0);
+    let mut most_bytes = 0;
+    let mut most_waiting = 0;
+    let mut moved = 0;
     let mut node = cluster.node(cluster.leader_of(log).await);
     let mut answers = Answers::default();
     let mut under_way = JoinSet::new();
+
     for number in 0..OFFERED {
         if answers.moved > moved {
             node = cluster.node(cluster.leader_of(log).await);
             moved = answers.moved;
         }
+
         // A separate allocation, as for a batch from the network.
         let batch = Bytes::copy_from_slice(&template);
         let command = Command::Append { log, append_time: TimestampMs(1), batch };
@@ -85,12 +89,14 @@ async fn excess_load_is_refused_with_a_retry_hint_and_memory_stays_constant() {
         while let Some(answer) = under_way.try_join_next() {
             answers.add(answer.unwrap());
         }
+
         if number % 64 == 0 {
             most_waiting = most_waiting.max(node.waiting());
             most_bytes = most_bytes.max(resident_bytes());
             tokio::task::yield_now().await;
         }
     }
+
     while let Some(answer) = under_way.join_next().await {
         answers.add(answer.unwrap());
     }

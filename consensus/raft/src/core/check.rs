@@ -98,6 +98,7 @@ impl MessageCheck<'_> {
         self.check_ends(from, message)?;
         self.check_numbers(message)?;
         self.check_parts(message)?;
+
         match message.get_msg_type() {
             // Only heartbeats of the current term or older. A later term would change the hard
             // state, and during an installation nothing else may write it.
@@ -149,6 +150,7 @@ impl MessageCheck<'_> {
             }
             .into());
         }
+
         let claimed = ReplicaId(message.from);
         let known = match self.membership.members.get(&claimed) {
             Some(node) => *node == from && message.from != self.raft.id,
@@ -178,11 +180,13 @@ impl MessageCheck<'_> {
         if is_read != (message.term == 0) || message.term > TERM_MAX {
             return Err(self.absurd("term", message.term, "1 to 2^30, or 0 in a read"));
         }
+
         for (field, value) in [("log_term", message.log_term), ("commit_term", message.commit_term)] {
             if value > TERM_MAX {
                 return Err(self.absurd(field, value, "at most 2^30"));
             }
         }
+
         let indices =
             [("index", message.index), ("commit", message.commit), ("reject_hint", message.reject_hint)];
         for (field, value) in indices {
@@ -190,6 +194,7 @@ impl MessageCheck<'_> {
                 return Err(self.absurd(field, value, "at most 2^62"));
             }
         }
+
         if message.request_snapshot != 0 {
             return Err(self.absurd("request_snapshot", message.request_snapshot, "0: it is not used"));
         }
@@ -201,6 +206,7 @@ impl MessageCheck<'_> {
         if message.context.len() > CONTEXT_BYTES_MAX {
             return Err(self.oversized("a message's context", message.context.len(), CONTEXT_BYTES_MAX));
         }
+
         let may_have_entries = matches!(
             kind,
             MessageType::MsgAppend | MessageType::MsgReadIndex | MessageType::MsgReadIndexResp
@@ -221,10 +227,12 @@ impl MessageCheck<'_> {
         if message.entries.len() > ENTRIES_MAX {
             return Err(self.oversized("an append's list of entries", message.entries.len(), ENTRIES_MAX));
         }
+
         let mut previous = EntryId { index: RaftIndex(message.index), term: Term(message.log_term) };
         let mut bytes = 0u64;
         for entry in &message.entries {
-            let (index, term) = (RaftIndex(entry.index), Term(entry.term));
+            let index = RaftIndex(entry.index);
+            let term = Term(entry.term);
             let follows = previous.index.get().checked_add(1) == Some(entry.index);
             if !follows || term < previous.term || entry.term > message.term {
                 let group = self.group;
@@ -233,6 +241,7 @@ impl MessageCheck<'_> {
             if entry.get_entry_type() != EntryType::EntryNormal && decode_entry(entry).is_none() {
                 return Err(self.absurd("entry_type", 1, "normal, or a valid membership change"));
             }
+
             let size = entry_bytes(entry);
             if size > self.entry_bytes_max() {
                 return Err(self.oversized_bytes("an entry", size, self.entry_bytes_max()));
@@ -240,11 +249,13 @@ impl MessageCheck<'_> {
             bytes = bytes.saturating_add(size);
             previous = EntryId { index, term };
         }
+
         // A leader never exceeds the message limit, except by a single entry.
         let max = self.limits.message_bytes_max.saturating_mul(2).saturating_add(self.entry_bytes_max());
         if bytes > max {
             return Err(self.oversized_bytes("an append", bytes, max));
         }
+
         self.check_agreement(message)?;
         let waiting = self.raft.store().tail.bytes();
         let reserve = if bytes <= SMALL_APPEND_BYTES { TAIL_RESERVE_BYTES } else { 0 };
@@ -261,7 +272,8 @@ impl MessageCheck<'_> {
     /// Durable entries that are not committed may need further ones for their commit. So the limit is lower only while
     /// memory gets free by itself.
     fn tail_bytes_max(&self) -> u64 {
-        let (limits, log) = (self.limits, &self.raft.raft_log);
+        let limits = self.limits;
+        let log = &self.raft.raft_log;
         let is_draining = log.persisted < log.last_index() || log.applied < log.committed;
         let max = limits.left(limits.tail_bytes_max, if is_draining { self.others.tail } else { 0 });
         // The leader cannot see that apply is slow, because the entries are durable.
@@ -285,6 +297,7 @@ impl MessageCheck<'_> {
         if term < self.raft.term {
             return Ok(());
         }
+
         // Use raft's own view: if this round replaced an entry, the store still has the old one.
         let log = &self.raft.raft_log;
         for sent in sent.take_while(|sent| sent.index.get() <= log.committed) {
@@ -327,6 +340,7 @@ impl MessageCheck<'_> {
         if raft.state != StateRole::Candidate || message.term != raft.term {
             return Ok(());
         }
+
         let durable = self.durable_vote == (raft.term, raft.vote)
             && raft.raft_log.persisted == raft.raft_log.last_index()
             && raft.raft_log.unstable_entries().is_empty()
@@ -373,6 +387,7 @@ impl MessageCheck<'_> {
         if metadata.term == 0 || metadata.term > message.term {
             return Err(self.absurd("snapshot term", metadata.term, "1 up to the message's term"));
         }
+
         let snapshot = EntryId { index: RaftIndex(metadata.index), term: Term(metadata.term) };
         self.check_committed(message.term, std::iter::once(snapshot))?;
         let conf = metadata.get_conf_state();
@@ -386,9 +401,11 @@ impl MessageCheck<'_> {
         };
         let members = members_of(conf, &data.nodes);
         let this = ReplicaId(self.raft.id);
+
         if conf.auto_leave || !(members.counts(this) || members.learners.contains(&this)) {
             return Err(bad(format!("its members are {members:?}")).into());
         }
+
         check_members(&members).map_err(|fault| bad(fault.to_string()))?;
         if data.manifest_bytes == 0 || data.manifest_bytes > MANIFEST_BYTES_MAX {
             return Err(self.oversized_bytes(

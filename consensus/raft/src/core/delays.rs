@@ -65,6 +65,7 @@ impl Longest {
         for ticks in self.previous {
             self.note(ticks);
         }
+
         let [_, second] = self.current;
         second
     }

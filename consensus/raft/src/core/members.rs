@@ -97,12 +97,14 @@ impl MemberChange {
                 (false, _) => Err(ChangeRefusal::UnderWay),
             };
         }
+
         let mut named = BTreeSet::new();
         for replica in self.named() {
             if replica == ReplicaId(0) || !named.insert(replica) {
                 return Err(ChangeRefusal::Twice(replica));
             }
         }
+
         if let Some((known, _)) = self.add.iter().find(|(replica, _)| members.contains(*replica)) {
             return Err(ChangeRefusal::Twice(*known));
         }
@@ -115,6 +117,7 @@ impl MemberChange {
         if let Some(other) = self.demote.iter().find(|replica| !members.voters.contains(replica)) {
             return Err(ChangeRefusal::Unknown(*other));
         }
+
         let goes = |voter| self.remove.contains(voter) || self.demote.contains(voter);
         let stays = members.voters.iter().any(|voter| !goes(voter));
         if !stays && self.promote.is_empty() {
@@ -139,6 +142,7 @@ impl MemberChange {
             change.node_id = replica.get();
             change
         };
+
         let added = self.add.iter().map(|(replica, _)| single(ConfChangeType::AddLearnerNode, replica));
         let demoted = self.demote.iter().map(|replica| single(ConfChangeType::AddLearnerNode, replica));
         let promoted = self.promote.iter().map(|replica| single(ConfChangeType::AddNode, replica));
@@ -147,6 +151,7 @@ impl MemberChange {
         let mut change = ConfChangeV2::default();
         change.set_transition(transition(changes.len()));
         change.set_changes(changes.into());
+
         let mut entry = Entry { context: encode_added(&self.add), ..Entry::default() };
         entry.set_entry_type(EntryType::EntryConfChangeV2);
         // Encoding into memory does not fail.
@@ -189,13 +194,16 @@ pub(super) fn decode_nodes<const N: usize>(
     from.only("format", FORMAT)?;
     let count: u16 = from.get("count")?;
     from.only("reserved", [0; 4])?;
+
     let mut more = [0; N];
     for number in &mut more {
         *number = from.get("number")?;
     }
+
     if usize::from(count) > MEMBERS_MAX {
         return Err(MalformedField { field: "count", problem: "more than 64 members" });
     }
+
     let mut nodes = BTreeMap::<ReplicaId, NodeId>::new();
     for _ in 0..count {
         let (replica, node) = from.get("member")?;
@@ -204,6 +212,7 @@ pub(super) fn decode_nodes<const N: usize>(
         }
         nodes.insert(replica, node);
     }
+
     from.end()?;
     Ok((nodes, more))
 }
@@ -216,6 +225,7 @@ pub(super) fn decode_entry(entry: &Entry) -> Option<(ConfChangeV2, BTreeMap<Repl
     if entry.get_entry_type() != EntryType::EntryConfChangeV2 || entry.data.len() > 64 * MEMBERS_MAX {
         return None;
     }
+
     let change = ConfChangeV2::parse_from_carllerche_bytes(&entry.data).ok()?;
     let named: BTreeSet<_> = change.changes.iter().map(|single| single.node_id).collect();
     let learners = change
@@ -263,12 +273,14 @@ pub(super) fn check_members(members: &Members) -> Result<(), MembersFault> {
     if voters.is_empty() || all.len() > MEMBERS_MAX || all.contains(&ReplicaId(0)) {
         return Err(MembersFault::Count { members: all.into_iter().collect() });
     }
+
     let distinct = is_set(voters) && is_set(outgoing) && is_set(learners) && is_set(learners_next);
     let disjoint = apart(learners, voters) && apart(learners, outgoing) && apart(learners_next, voters);
     let staged = learners_next.iter().all(|replica| outgoing.contains(replica));
     if !distinct || !disjoint || !staged {
         return Err(MembersFault::Contradiction { members: members.clone() });
     }
+
     let placed: BTreeSet<_> = replicas.iter().map(|(replica, _)| *replica).collect();
     match all.iter().find(|replica| !placed.contains(replica)) {
         Some(lost) => Err(MembersFault::NoNode(*lost)),
@@ -290,6 +302,7 @@ pub(super) fn members_of(conf: &ConfState, nodes: &BTreeMap<ReplicaId, NodeId>) 
         learners_next: sorted(&conf.learners_next),
         replicas: Vec::new(),
     };
+
     let is_member = |replica: &ReplicaId| members.contains(*replica);
     let replicas = nodes.iter().filter(|(replica, _)| is_member(replica));
     members.replicas = replicas.map(|(replica, node)| (*replica, *node)).collect();
@@ -335,6 +348,7 @@ mod tests {
         let bytes = [&entry.context[..], &entry.data].concat();
         let golden = include_bytes!("../../testdata/format-1/membership-entry.bin");
         assert_eq!(bytes, golden);
+
         let (context, data) = golden.split_at(entry.context.len());
         let mut read =
             Entry { context: context.to_vec().into(), data: data.to_vec().into(), ..Entry::default() };
@@ -365,12 +379,15 @@ mod tests {
         let mut implicit = sound.clone();
         implicit.set_transition(ConfChangeTransition::Implicit);
         assert_eq!(decode_entry(&with(implicit)), None);
+
         let mut twice = sound.clone();
         twice.changes.push(sound.changes[2].clone());
         assert_eq!(decode_entry(&with(twice)), None);
+
         let mut zero = sound.clone();
         zero.changes[2].node_id = 0;
         assert_eq!(decode_entry(&with(zero)), None);
+
         let mut unplaced = sound;
         unplaced.changes[0].node_id = 12;
         assert_eq!(decode_entry(&with(unplaced)), None);
@@ -395,6 +412,7 @@ mod tests {
         assert_eq!(check(change(&[], &[2], &[])), ChangeRefusal::Unknown(ReplicaId(2)));
         assert_eq!(check(change(&[], &[], &[7])), ChangeRefusal::Unknown(ReplicaId(7)));
         assert_eq!(check(change(&[], &[], &[1, 2, 3])), ChangeRefusal::LastVoter);
+
         let many: Vec<_> = (100..161).collect();
         assert_eq!(check(change(&many, &[], &[])), ChangeRefusal::TooMany);
         let demoted = |numbers: &[u64]| MemberChange {
@@ -405,6 +423,7 @@ mod tests {
         assert_eq!(check(demoted(&[9])), ChangeRefusal::Unknown(ReplicaId(9)));
         assert_eq!(demoted(&[3]).check(&members()), Ok(()));
         assert!(decode_entry(&demoted(&[3]).entry()).is_some());
+
         let mut joint = members();
         joint.outgoing = joint.voters.clone();
         assert_eq!(change(&[11], &[], &[]).check(&joint), Err(ChangeRefusal::UnderWay));

@@ -70,6 +70,7 @@ impl Membership {
                 self.removed.insert(replica, node);
             }
         }
+
         while self.removed.len() > MEMBERS_MAX {
             self.removed.pop_first();
         }

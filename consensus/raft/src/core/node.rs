@@ -74,6 +74,7 @@ impl NodeCore {
             begun: 0,
             unreported: Vec::new(),
         };
+
         for replica in groups {
             let group = replica.group;
             if core.slots.contains_key(&group) {
@@ -215,12 +216,15 @@ impl NodeCore {
                 self.halt(group, reason, effects);
                 continue;
             }
-            let (asleep, unsettled) = (replica.is_asleep(), !replica.is_settled());
+
+            let asleep = replica.is_asleep();
+            let unsettled = !replica.is_settled();
             let held = replica.memory();
             self.note_memory(group, held);
             let _ = if asleep { self.awake.remove(&group) } else { self.awake.insert(group) };
             let _ = if unsettled { self.unsettled.insert(group) } else { self.unsettled.remove(&group) };
         }
+
         if !pending.writes.is_empty() || !pending.votes.is_empty() {
             self.last_persist = number;
             self.delays.write_begins(number);
@@ -341,6 +345,7 @@ fn check_settings(ticks: &Ticks, limits: &CoreLimits) -> Result<(), CoreError> {
             "more than heartbeat ticks, at most 10000",
         );
     }
+
     if ticks.election_max < ticks.election_min || ticks.election_max > 10_000 {
         return bad(
             "maximum election ticks",
@@ -352,6 +357,7 @@ fn check_settings(ticks: &Ticks, limits: &CoreLimits) -> Result<(), CoreError> {
         let found = u64::try_from(limits.inflight_max).unwrap_or(u64::MAX);
         return bad("append messages in flight", found, "1 to 65536");
     }
+
     if limits.uncommitted_bytes_max < limits.message_bytes_max {
         return bad("uncommitted bytes", limits.uncommitted_bytes_max, "at least one message");
     }

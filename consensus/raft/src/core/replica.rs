@@ -131,6 +131,7 @@ impl Replica {
         let Started { mut raw, members, durable_vote } = started;
         // `Replica::broadcast_commit` does it.
         raw.raft.skip_bcast_commit(true);
+
         let raft = RaftNode::new(start, raw, members, seed, ticks, limits);
         let soft = raft.state().soft_state();
         Self {
@@ -212,6 +213,7 @@ impl Replica {
         if self.is_switching() || self.hibernation.is_paused(&self.raft.ticks) {
             return;
         }
+
         self.raft.clock += 1;
         // raft asserts that the only voter of a group has a durable log when it campaigns. A group
         // can shrink to one voter while a write is pending, so the campaign waits. Candidates of
@@ -219,11 +221,13 @@ impl Replica {
         if !self.raft.is_leader() && !self.raft.is_log_durable() && self.raft.is_about_to_campaign() {
             return;
         }
+
         let has_counted = self.raft.tick(delays, self.durable_vote);
         let budget = self.raft.limits.read_bytes_per_tick_max;
         self.raft.raw.mut_store().backlog().renew_budget(budget);
         self.exports.tick();
         self.catch_up.update(&self.raft);
+
         if self.raft.is_leader() {
             self.exports.retry(&mut self.raft);
             self.pace.update(&self.raft);
@@ -259,7 +263,8 @@ impl Replica {
     /// The bytes of entries that it holds.
     pub(super) fn memory(&self) -> Memory {
         let uncommitted = if self.raft.is_leader() { wide(self.raft.state().uncommitted_size()) } else { 0 };
-        let (tail, catch_up) = (self.raft.raw.store().tail.bytes(), self.catch_up.bytes());
+        let tail = self.raft.raw.store().tail.bytes();
+        let catch_up = self.catch_up.bytes();
         Memory { tail, uncommitted, applying: self.applying_bytes, catch_up }
     }
 
@@ -286,11 +291,15 @@ impl Replica {
             durable_vote: self.durable_vote,
             installing: self.is_switching(),
         };
+
         checks.check(from, &message)?;
         self.raft.heard_from(ReplicaId(message.from), from);
         let busy = !self.held.is_empty() || self.has_waiters() || self.is_switching();
         let sleeps = self.hibernation.before_step(&self.raft, busy, &mut message);
-        let (kind, sender, context) = (message.get_msg_type(), message.from, message.context.clone());
+        let kind = message.get_msg_type();
+        let sender = message.from;
+        let context = message.context.clone();
+
         if kind == MessageType::MsgSnapshot && incoming::replaces_log(&self.raft, &message) {
             self.incoming.stage(self.raft.group, from, message, effects);
         } else {
@@ -303,6 +312,7 @@ impl Replica {
                 self.hibernation.wake();
             }
         }
+
         self.continue_transfer();
         if sleeps {
             self.hibernation = Hibernation::Asleep;
@@ -381,6 +391,7 @@ impl Replica {
         if self.raft.state().has_pending_conf() || self.proposals.has_change() {
             return Err(refused(ChangeRefusal::UnderWay));
         }
+
         change.check(&self.raft.members()).map_err(refused)?;
         if let Some(late) = change.promote.iter().find(|replica| !self.is_caught_up(**replica)) {
             return Err(refused(ChangeRefusal::NotCaughtUp(*late)));
@@ -396,7 +407,8 @@ impl Replica {
 
     /// Adds a read to the next read-index round, or returns the reason for the refusal.
     pub(super) fn read_index(&mut self, token: Token) -> Result<(), ProposeError> {
-        let (group, raft) = (self.raft.group, self.raft.state());
+        let group = self.raft.group;
+        let raft = self.raft.state();
         if raft.leader_id == 0 {
             return Err(ProposeError::NoLeader { group });
         }
@@ -406,6 +418,7 @@ impl Replica {
         if self.reads.waiting() >= self.raft.limits.tokens_max {
             return Err(ProposeError::busy(group));
         }
+
         self.reads.ask(token);
         self.hibernation.wake();
         Ok(())
@@ -417,10 +430,12 @@ impl Replica {
         if index <= self.raft.state().raft_log.applied || index > self.emitted {
             return;
         }
+
         self.raft.raw.advance_apply_to(index);
         while let Some((_, bytes)) = self.applying.pop_front_if(|(last, _)| *last <= index) {
             self.applying_bytes = self.applying_bytes.saturating_sub(bytes);
         }
+
         debug_assert_eq!(
             self.applying_bytes,
             self.applying.iter().map(|(_, bytes)| bytes).sum::<u64>(),
@@ -526,6 +541,7 @@ impl Replica {
                 })
             },
         );
+
         GroupStatus {
             group: self.raft.group,
             replica: self.raft.id,

@@ -66,6 +66,7 @@ mod tests {
         for length in 0..good.len() {
             assert_eq!(SnapshotData::decode(&good[..length]), None);
         }
+
         for byte in 0..8 {
             let mut bad = good.to_vec();
             bad[byte] ^= 0x80;

@@ -46,11 +46,13 @@ pub(super) fn start(
     let members = members(start)?;
     let terms = terms(start);
     check(start, &terms)?;
+
     let hard_state = hard_state(start);
     let conf = conf_state(&start.checkpoint.members);
     let durable_vote = (hard_state.term, hard_state.vote);
     let mut store = ReplicaStore::new(group, log, conf, hard_state, terms);
     store.members_changed(start.checkpoint.applied.index.get());
+
     let config = Config {
         id: start.replica.get(),
         election_tick: count(ticks.election_min),
@@ -70,6 +72,7 @@ pub(super) fn start(
         max_uncommitted_size: limits.uncommitted_bytes_max,
         max_committed_size_per_ready: limits.committed_bytes_per_ready_max,
     };
+
     let raw = RawNode::new(&config, store, &raft_logger(group))
         .map_err(|error| HaltReason::BadMembers { group, found: error.to_string() })?;
     Ok(Started { raw, members, durable_vote })
@@ -84,6 +87,7 @@ fn members(start: &ReplicaStart) -> Result<BTreeMap<ReplicaId, NodeId>, HaltReas
     if start.is_blank() {
         return Ok(BTreeMap::new());
     }
+
     let bad = |found: String| HaltReason::BadMembers { group: start.group, found };
     let facts = &start.checkpoint.members;
     check_members(facts).map_err(|fault| bad(fault.to_string()))?;
@@ -92,15 +96,18 @@ fn members(start: &ReplicaStart) -> Result<BTreeMap<ReplicaId, NodeId>, HaltReas
     if !facts.contains(start.replica) && !start.log.had_data() {
         return Err(bad(format!("{facts:?} do not include replica {} of this node", start.replica)));
     }
+
     let placed = facts.replicas.iter().filter(|(replica, _)| facts.contains(*replica));
     Ok(placed.copied().collect())
 }
 
 /// The terms of the raft log's entries. The base is the entry before them.
 fn terms(start: &ReplicaStart) -> Terms {
-    let (applied, log) = (start.checkpoint.applied, &start.log);
+    let applied = start.checkpoint.applied;
+    let log = &start.log;
     // A blank replica cannot use its log without a checkpoint. The first snapshot replaces the log.
     let Some(span) = log.span.filter(|_| !start.is_blank()) else { return Terms::new(applied) };
+
     // The term of the entry before the first may be unknown. Then the first entry is the base.
     let base = if span.first > applied.index {
         applied
@@ -128,9 +135,11 @@ fn join(start: &ReplicaStart, last: EntryId) -> Join {
     if start.lacks_checkpoint() {
         return Join::BeginsLate;
     }
+
     if start.is_blank() {
         return Join::Blank;
     }
+
     let damaged = start.log.damaged.as_ref().map(|(index, _)| *index);
     if damaged.is_some() && seeded!(HaltForCoveredDamage) {
         return Join::Damaged;
@@ -138,6 +147,7 @@ fn join(start: &ReplicaStart, last: EntryId) -> Join {
     if damaged.is_some_and(|damaged| damaged > applied.index) || start.log.has_given_up() {
         return Join::Damaged;
     }
+
     let Some(span) = start.log.span else {
         return match damaged {
             Some(last) if last < applied.index => Join::EndsEarly,
@@ -145,6 +155,7 @@ fn join(start: &ReplicaStart, last: EntryId) -> Join {
             Some(_) | None => Join::Empty,
         };
     };
+
     if span.first.get() > applied.index.get().saturating_add(1) {
         Join::BeginsLate
     } else if span.last < applied.index {
@@ -183,6 +194,7 @@ fn voted(start: &ReplicaStart) -> Voted {
     let own = start.vote.filter(|vote| vote.replica == start.replica);
     let Some(vote) = own else { return Voted::Known };
     let voted = vote.vote.map_or(0, ReplicaId::get);
+
     if vote.term.get() > written.term {
         Voted::Later
     } else if vote.term.get() == written.term && voted != 0 && voted != written.vote {
@@ -202,16 +214,20 @@ pub fn vouch(start: &ReplicaStart) -> Result<(), HaltReason> {
 
 /// Returns the reason if the replica must not run.
 fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
-    let (group, log) = (start.group, &start.log);
+    let group = start.group;
+    let log = &start.log;
     let CheckpointFacts { applied, last_durable, .. } = start.checkpoint;
     let (damaged, message) = log.damaged.clone().unwrap_or_default();
     let span = log.span.unwrap_or(Span { first: damaged, last: damaged });
     let last = terms.last();
-    let (join, state) = (join(start, last), state(start, last));
+    let join = join(start, last);
+    let state = state(start, last);
     let row = decide(join, state, voted(start));
+
     if seeded!(RunLostReplica) && row.verdict != StartAction::FinishInstall {
         return Ok(());
     }
+
     let reason = match row.verdict {
         StartAction::Run => return Ok(()),
         StartAction::KeepApart => {
@@ -278,6 +294,7 @@ fn hard_state(start: &ReplicaStart) -> HardState {
         hard_state.term = applied.term.get();
         hard_state.vote = 0;
     }
+
     hard_state.commit = hard_state.commit.max(applied.index.get());
     if start.is_blank() {
         hard_state.commit = 0;

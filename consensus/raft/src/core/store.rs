@@ -90,13 +90,15 @@ impl ReplicaStore {
     /// Adds the entries of a ready. From now on they are served from memory.
     pub(super) fn append(&mut self, entries: &[Entry]) -> Result<(), HaltReason> {
         let Some(first) = entries.first() else { return Ok(()) };
-        let (base, last) = (self.terms.base().index, self.terms.last().index);
+        let base = self.terms.base().index;
+        let last = self.terms.last().index;
         let next = last.get().saturating_add(1).min(self.tail.next());
         let continues = (base.get()..next).contains(&first.index.saturating_sub(1));
         check(continues, GroupInvariant::EntriesContinue, first.index, next)
             .map_err(|found| found.of(self.group, last))?;
         self.terms.replace(entries);
         self.tail.replace(entries);
+
         let bytes: u64 = entries.iter().map(entry_bytes).sum();
         self.appended_bytes += bytes;
         self.backlog().raise_budget(bytes);
@@ -179,9 +181,11 @@ impl ReplicaStore {
             | RaftLogError::Missing { .. }
             | RaftLogError::Gap { .. } => unreadable(error.to_string()),
         })?;
+
         if entries.is_empty() {
             return Err(unreadable("no entry was returned".to_owned()));
         }
+
         for (entry, index) in entries.iter().zip(low..) {
             let expected = self.terms.term(index);
             if entry.index != index || expected.is_none_or(|term| term.get() != entry.term) {
@@ -219,10 +223,12 @@ impl Storage for ReplicaStore {
         if self.withholds_entries && context.can_async() {
             return Ok(Vec::new());
         }
+
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         if let Some(entries) = self.tail.slice(low, high, bytes_max) {
             return Ok(entries);
         }
+
         let tail = self.tail.first();
         let read = if context.can_async() {
             let mut backlog = self.backlog.borrow_mut();
@@ -234,6 +240,7 @@ impl Storage for ReplicaStore {
         } else {
             self.read_in_place(low, high, bytes_max)
         };
+
         Ok(read.unwrap_or_else(|reason| {
             self.failure.borrow_mut().get_or_insert(reason);
             Vec::new()

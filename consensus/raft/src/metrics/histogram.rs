@@ -63,13 +63,15 @@ impl Buckets {
     pub fn percentile_us(&self, percent: u64) -> Option<u64> {
         let all = self.count();
         // In hundredths of an observation.
-        let (mut rank, mut lower) = (all.saturating_mul(percent), 0);
+        let mut rank = all.saturating_mul(percent);
+        let mut lower = 0;
         for (count, upper) in self.0.iter().zip(BOUNDS_US.map(u64::from)) {
             let count = count.saturating_mul(100);
             if count > 0 && rank <= count {
                 return Some(lower + (upper - lower).saturating_mul(rank) / count);
             }
-            (rank, lower) = (rank.saturating_sub(count), upper);
+            rank = rank.saturating_sub(count);
+            lower = upper;
         }
         (all > 0).then_some(lower)
     }
@@ -85,7 +87,8 @@ impl TypedMetric for Histogram {
 
 impl EncodeMetric for Histogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let (counts, sum) = (self.buckets(), Duration::from_micros(self.0.sum_us.load(Ordering::Relaxed)));
+        let counts = self.buckets();
+        let sum = Duration::from_micros(self.0.sum_us.load(Ordering::Relaxed));
         let bounds = BOUNDS_US.into_iter().map(|bound| f64::from(bound) / 1e6).chain([f64::INFINITY]);
         let buckets: Vec<(f64, u64)> = bounds.zip(counts.0).collect();
         encoder.encode_histogram::<NoLabelSet>(sum.as_secs_f64(), counts.count(), &buckets, None)

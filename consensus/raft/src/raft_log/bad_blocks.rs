@@ -68,6 +68,7 @@ impl Salvaged {
         if len > bytes_max {
             return Err(ErrorKind::FileTooLarge.into());
         }
+
         let mut retries = 1..READ_ATTEMPTS;
         loop {
             let salvage = Salvage::new(Arc::clone(file));
@@ -139,6 +140,7 @@ impl<R: Read + Seek> SalvagingReader<R> {
                 read => return read,
             }
         }
+
         if let Some((path, bad_blocks)) = &self.noted {
             bad_blocks.locked().insert((path.clone(), self.position / BLOCK_BYTES), said);
         }

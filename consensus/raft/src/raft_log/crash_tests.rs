@@ -92,6 +92,7 @@ fn without_the_sync_of_the_recovered_tail_a_second_crash_takes_entries_back() {
     disk.crash(Crash::ProcessOnly);
     tidelog_engine::defects::play(Some(tidelog_engine::defects::Defect::SkipRecoveredTailSync));
     assert_eq!(last(&open(&disk, SimLogOptions::default()).unwrap()), 2);
+
     tidelog_engine::defects::play(None);
     disk.crash(Crash::LoseUnsynced);
     assert_eq!(last(&open(&disk, SimLogOptions::default()).unwrap()), 1);

@@ -13,6 +13,7 @@ pub(super) fn disk_error(dir: &Path, action: &'static str, source: io::Error) ->
     if let Some(block) = BadBlock::within(&source) {
         return block.clone().into();
     }
+
     let path = dir.to_path_buf();
     if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
         // raft-engine's text says less than the error kind.
@@ -66,6 +67,7 @@ pub(super) fn opening_panic(dir: &Path, panic: &(dyn Any + Send)) -> RaftLogErro
     if says("`Err` value: Io(") {
         return refused(io::Error::other("cannot create the next file; see the log lines above"));
     }
+
     RaftLogError::Damaged {
         path: dir.to_path_buf(),
         place: "some file".to_owned(),

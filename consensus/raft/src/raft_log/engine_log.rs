@@ -167,10 +167,12 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         if let Some(damage) = marked_damage(storage.as_ref(), dir).map_err(at("look for a mark of damage"))? {
             return Err(damage);
         }
+
         remove_unbegun(storage.as_ref(), dir).map_err(at("read the newest files"))?;
         // After a killed process, a file's name may exist in the cache only. Make it durable before
         // anything is written to the file and acknowledged.
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
+
         let mark = SummaryMark::of(storage.as_ref(), dir, options.secret)
             .map_err(at("read or write summary-mark"))?;
         // The prefill only saves time, so a disk that does not tell its free space gets none.
@@ -179,11 +181,14 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             // raft-engine would delete them only after the first writes, which may need their space.
             free_reusable(storage.as_ref(), dir, None).map_err(at("delete unused files"))?;
         }
+
         let (policy, _closing) = QuietClose::around(policy);
         let Opened { engine, tail, has_bad_block } =
             open_engine(files, &storage, dir, options, mark, &policy)?;
         let dir = dir.to_path_buf();
-        let (turn, purges, reads) = (Mutex::new(()), Mutex::new(0), RwLock::new(()));
+        let turn = Mutex::new(());
+        let purges = Mutex::new(0);
+        let reads = RwLock::new(());
         let slack_bytes = 3 * options.file_bytes.min(AHEAD_BYTES_MAX);
         let spare = Mutex::default();
         let has_bad_block = AtomicBool::new(has_bad_block);
@@ -201,12 +206,14 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             slack_bytes,
             has_bad_block,
         };
+
         log.compact_again()?;
         log.write_marker()?;
         let left = |queue| log.first_file_left(queue);
         if let Err(error) = remove_passed_over(log.storage.as_ref(), &log.dir, left) {
             tracing::warn!(dir = %log.dir.display(), %error, "cannot remove old files of the raft log");
         }
+
         log.lower_first_files()?;
         Ok(log)
     }
@@ -316,12 +323,14 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     /// Moves all entries to new files, and frees the old ones.
     fn move_entries(&self, turn: MutexGuard<'_, ()>) -> Result<(), RaftLogError> {
         self.write_marker()?;
-        let (before, manager) = (self.first_files(), self.engine.purge_manager());
+        let before = self.first_files();
+        let manager = self.engine.purge_manager();
         self.purging(|| {
             manager.must_rewrite_rewrite_queue();
             manager.must_rewrite_append_queue(None, None);
             Ok(())
         })?;
+
         let freed = self.free_files(Some(FileNumber(self.engine.file_span(LogQueue::Append).0)));
         drop(turn);
         self.note_first_files(before)?;
@@ -336,6 +345,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         if !self.has_bad_block.load(Ordering::Relaxed) || !self.can_copy(RESCUED_BYTES_MAX).unwrap_or(false) {
             return Ok(());
         }
+
         let turn = self.turn();
         self.free_files(self.first_file_left(Queue::Append))?;
         self.move_entries(turn)?;
@@ -361,7 +371,8 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         indexes: Range<u64>,
         bytes_max: u64,
     ) -> Result<Vec<Entry>, RaftLogError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0_u64);
+        let mut entries = Vec::new();
+        let mut bytes = 0_u64;
         for index in indexes {
             let entry = self.entry(group, RaftIndex(index))?;
             bytes = bytes.saturating_add(u64::from(entry.compute_size()));
@@ -449,6 +460,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             batch.put(region, HARD_STATE.to_vec(), encode_hard_state(&state))?;
             batch.put(region, INSTALL.to_vec(), NO_MARK.to_vec())?;
         }
+
         self.note_changed_end(batch, write, held, overwrites)?;
         if write.clear || (held.is_none() && !write.entries.is_empty()) {
             let first = write.entries.first().map_or(NO_ENTRIES, |entry| RaftIndex(entry.index));
@@ -457,10 +469,12 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         if let Some(replica) = replica {
             batch.put(region, REPLICA.to_vec(), encode_replica(replica))?;
         }
+
         batch.add_entries::<Entries>(region, &write.entries)?;
         if let Some(state) = &write.hard_state {
             batch.put(region, HARD_STATE.to_vec(), encode_hard_state(state))?;
         }
+
         match &write.install {
             InstallChange::Keep => {}
             InstallChange::Set(mark) => {
@@ -477,9 +491,12 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     fn write(&self, writes: &[GroupWrite], sync: bool) -> Result<(), RaftLogError> {
         let _turn = self.turn();
         let sync = sync || writes.iter().any(|write| !write.entries.is_empty());
-        let (mut spans, mut replicas, mut overwrites) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut spans = BTreeMap::new();
+        let mut replicas = BTreeMap::new();
+        let mut overwrites = BTreeMap::new();
         let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
         let mut batch = spare.take().unwrap_or_default();
+
         for write in writes {
             let held = match spans.get(&write.group) {
                 _ if write.clear => None,
@@ -487,6 +504,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
                 None => self.span(write.group).filter(|_| self.lost_end(write.group).is_none()),
             };
             spans.insert(write.group, span_after(write.group, held, &write.entries)?);
+
             let replica = match write.replica {
                 Some(replica) => Some(replica),
                 // `clear` removed it too, so it is written again.
@@ -496,16 +514,19 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
                 },
                 None => None,
             };
+
             replicas.extend(replica.map(|replica| (write.group, replica)));
             self.add(&mut batch, write, replica, held, &mut overwrites)
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
+
         let is_kept = batch.approximate_size() <= SPARE_BYTES_MAX;
         match (batch.is_empty(), sync) {
             (true, true) => self.write_marker()?,
             (true, false) => {}
             (false, _) => self.commit(&mut batch, sync)?,
         }
+
         *spare = Some(batch).filter(|batch| is_kept && batch.is_empty());
         Ok(())
     }
@@ -521,11 +542,13 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
             install: self.value(group, INSTALL, decode_optional_mark)?.flatten(),
             replica: self.value(group, REPLICA, decode_replica)?,
         };
+
         self.check_overwrites(group)?;
         if let Some(last) = self.lost_end(group) {
             let lost = self.damaged(format!("group {group}, entry {last}"), "an entry", "none");
             return Ok(GroupLog { span: None, damaged: Some((last, lost.to_string())), ..log });
         }
+
         self.check_first_kept(group, log.span)?;
         load_entries(&mut log, &self.dir, group, |index| self.entry(group, index))?;
         Ok(log)
@@ -551,11 +574,14 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         if high <= low {
             return Ok(Vec::new());
         }
+
         let Some(span) = self.span(group) else {
             return Err(RaftLogError::Missing { group, asked: low, end: RaftIndex::ZERO });
         };
         super::check_range(group, span, low, high)?;
-        let (low, high) = (low.get(), high.get());
+
+        let low = low.get();
+        let high = high.get();
         let limit = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let fetched = self.unless_purged(|| {
             let mut entries = Vec::new();
@@ -563,6 +589,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
                 self.engine.fetch_entries_to::<Entries>(group.get(), low, high, Some(limit), &mut entries);
             read.map(|_| entries)
         });
+
         let entries = match fetched {
             Some(fetched) => fetched.map_err(|error| self.failed("read entries", error))?,
             None => self.one_by_one(group, low..high, bytes_max)?,
@@ -586,6 +613,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         if index <= span.first.get() {
             return Ok(());
         }
+
         let mut batch = LogBatch::default();
         batch.add_command(group.get(), Command::Compact { index });
         batch
@@ -599,11 +627,13 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         let turn = self.turn();
         self.write_marker()?;
         drop(turn);
+
         let before = self.first_files();
         let purged = self.purging(|| self.engine.purge_expired_files());
         let noted = self.note_first_files(before);
         let groups = purged?;
         noted?;
+
         let mut groups: Vec<_> = groups.into_iter().filter(|id| *id != NO_GROUP).map(GroupId).collect();
         groups.sort_unstable();
         Ok(groups)
@@ -683,6 +713,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
                 .put(NO_GROUP, first_file_key(queue).to_vec(), number)
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
+
         let _turn = self.turn();
         if batch.is_empty() { Ok(()) } else { self.commit(&mut batch, false) }
     }
@@ -723,9 +754,11 @@ impl<F: FileSystem + 'static> EngineLog<F> {
                     batch.put(group.get(), key.to_vec(), value)?;
                 }
             }
+
             let last = self.lost_end(group).or_else(|| Some(self.span(group)?.last));
             batch.put(group.get(), LAST.to_vec(), encode_index(last.unwrap_or(NO_ENTRIES)))?;
         }
+
         batch.put(NO_GROUP, SUMMARY.to_vec(), self.mark.0.unwrap_or_default().to_vec())?;
         Ok(batch)
     }
@@ -771,6 +804,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             all.drain(..all.len().saturating_sub(OVERWRITES_MAX));
             batch.put(region, OVERWRITES.to_vec(), encode_entry_ids(all))?;
         }
+
         let last = match write.entries.last().map(|entry| RaftIndex(entry.index)) {
             Some(last) if held.is_none_or(|held| last < held.last) => last,
             None if write.clear => NO_ENTRIES,

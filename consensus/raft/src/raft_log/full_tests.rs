@@ -43,15 +43,18 @@ fn a_kill_after_a_full_disk_loses_nothing() {
         for (before, free) in [0, 2, 5, 8].into_iter().flat_map(|before| [(before, 0), (before, 700)]) {
             let when =
                 format!("files used again: {used_again}, {prefill_bytes} ahead, {free} left after {before}");
-            let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+            let dir = tempfile::tempdir().unwrap();
+            let files = TestFiles::with_free_bytes(PLENTY);
             let log = files.open(dir.path(), EngineLogOptions { prefill_bytes, ..SMALL }).unwrap();
             let mut last = 0;
+
             if used_again {
                 (1..=60).for_each(|index| write(&log, index).unwrap());
                 log.compact(GroupId(1), RaftIndex(60)).unwrap();
                 log.purge().unwrap();
                 last = 60;
             }
+
             (last + 1..=last + before).for_each(|index| write(&log, index).unwrap());
             last += before;
             files.set_free_bytes(free);
@@ -59,6 +62,7 @@ fn a_kill_after_a_full_disk_loses_nothing() {
                 let refused = write(&log, last + 1);
                 assert!(matches!(refused, Err(RaftLogError::Full { .. })), "{when}: {refused:?}");
             }
+
             files.set_free_bytes(PLENTY);
             for index in last + 1..last + 4 {
                 write(&log, index).unwrap();
@@ -73,7 +77,8 @@ fn a_kill_after_a_full_disk_loses_nothing() {
 fn a_kill_after_a_purge_on_a_full_disk_loses_nothing() {
     for free in (0..4_000).step_by(400) {
         let when = format!("{free} left");
-        let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+        let dir = tempfile::tempdir().unwrap();
+        let files = TestFiles::with_free_bytes(PLENTY);
         let log = files.open(dir.path(), SMALL).unwrap();
         (1..=2).for_each(|index| write(&log, index).unwrap());
         fill(&log, 1);
@@ -85,6 +90,7 @@ fn a_kill_after_a_purge_on_a_full_disk_loses_nothing() {
             Ok(_) | Err(RaftLogError::Full { .. }) => {}
             Err(error) => panic!("{when}: {error}"),
         }
+
         files.set_free_bytes(PLENTY);
         assert_survives(dir.path(), 5, &when);
         log.purge().unwrap();
@@ -99,7 +105,8 @@ fn a_kill_after_a_purge_on_a_full_disk_loses_nothing() {
 fn a_cleared_group_stays_cleared_over_a_full_disk() {
     for (free, further) in (0..500).step_by(20).flat_map(|free| [(free, None), (free, Some(4))]) {
         let when = format!("{free} left, entries from {further:?} on");
-        let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+        let dir = tempfile::tempdir().unwrap();
+        let files = TestFiles::with_free_bytes(PLENTY);
         let log = files.open(dir.path(), SMALL).unwrap();
         (1..=5).for_each(|index| write(&log, index).unwrap());
         fill(&log, 1);
@@ -108,12 +115,14 @@ fn a_cleared_group_stays_cleared_over_a_full_disk() {
         if let Some(first) = further {
             write(&log, first).unwrap();
         }
+
         fill(&log, 41);
         files.set_free_bytes(free);
         drop(log.purge());
         files.set_free_bytes(PLENTY);
         fill(&log, 81);
         log.purge().unwrap();
+
         let left = killed(dir.path());
         let found = open_engine(left.path()).load(GroupId(1)).unwrap();
         assert_eq!(
@@ -131,12 +140,14 @@ fn a_first_start_on_a_full_disk_reports_it_and_can_be_retried() {
     let options = EngineLogOptions { prefill_bytes: 16 << 10, ..SMALL };
     let mut refused = 0;
     for free in (0..400).step_by(40).chain((24 << 10..25 << 10).step_by(100)) {
-        let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(free));
+        let dir = tempfile::tempdir().unwrap();
+        let files = TestFiles::with_free_bytes(free);
         match files.open(dir.path(), options) {
             Ok(_) => {}
             Err(RaftLogError::Full { .. }) => refused += 1,
             Err(error) => panic!("{free} left: {error}"),
         }
+
         files.set_free_bytes(PLENTY);
         write(&files.open(dir.path(), options).unwrap(), 1).unwrap();
         assert_eq!(open_engine(dir.path()).load(GroupId(1)).unwrap().span.unwrap().last, RaftIndex(1));
@@ -157,7 +168,8 @@ fn assert_goes_on(log: impl RaftLog, dir: &Path, last: u64) {
 /// Regression: no checkpoint fitted on the disk, while the raft log kept prefilled files and the end of its newest one.
 #[test]
 fn the_space_for_future_writes_can_be_released() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let dir = tempfile::tempdir().unwrap();
+    let files = TestFiles::with_free_bytes(PLENTY);
     let log = files.open(dir.path(), EngineLogOptions { prefill_bytes: 16 << 10, ..SMALL }).unwrap();
     write(&log, 1).unwrap();
     let before = log.disk_bytes();
@@ -171,10 +183,12 @@ fn the_space_for_future_writes_can_be_released() {
 /// Regression: below the size for a purge, the log kept all compacted entries. Above it, it kept their files for reuse.
 #[test]
 fn a_shrink_frees_the_space_of_compacted_entries() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let dir = tempfile::tempdir().unwrap();
+    let files = TestFiles::with_free_bytes(PLENTY);
     let log = files.open(dir.path(), EngineLogOptions { purge_bytes: 1 << 20, ..SMALL }).unwrap();
     (1..=3).for_each(|index| write(&log, index).unwrap());
     fill(&log, 1);
+
     let oldest = OsStorage.open(&dir.path().join("raft/0000000000000001.raftlog"), OpenMode::Read).unwrap();
     log.shrink(4_000).unwrap();
     assert!(log.disk_bytes() > 60_000, "the other entries are too large for a copy");
@@ -192,7 +206,8 @@ fn a_shrink_frees_the_space_of_compacted_entries() {
 /// Regression: while a disk stayed nearly full, each compaction copied all entries again, and all writes waited.
 #[test]
 fn a_shrink_copies_nothing_if_that_frees_little() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let dir = tempfile::tempdir().unwrap();
+    let files = TestFiles::with_free_bytes(PLENTY);
     let log = files.open(dir.path(), SMALL).unwrap();
     (1..=3).for_each(|index| write(&log, index).unwrap());
     fill(&log, 1);
@@ -207,7 +222,8 @@ fn a_shrink_copies_nothing_if_that_frees_little() {
 /// Regression: after a shrink, the log continued in a prefilled file, which kept its whole size.
 #[test]
 fn a_shrink_keeps_no_prefilled_file() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let dir = tempfile::tempdir().unwrap();
+    let files = TestFiles::with_free_bytes(PLENTY);
     let options =
         EngineLogOptions { file_bytes: 8 << 20, purge_bytes: 64 << 20, prefill_bytes: 16 << 20, ..SMALL };
     let log = files.open(dir.path(), options).unwrap();
@@ -222,7 +238,8 @@ fn a_shrink_keeps_no_prefilled_file() {
 #[test]
 fn a_kill_after_a_shrink_on_a_full_disk_loses_nothing() {
     for free in (0..6_000).step_by(150) {
-        let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+        let dir = tempfile::tempdir().unwrap();
+        let files = TestFiles::with_free_bytes(PLENTY);
         let log = files.open(dir.path(), SMALL).unwrap();
         (1..=3).for_each(|index| write(&log, index).unwrap());
         fill(&log, 1);
@@ -230,6 +247,7 @@ fn a_kill_after_a_shrink_on_a_full_disk_loses_nothing() {
         for result in [log.shrink(5_000), log.release_spare()] {
             assert!(matches!(result, Ok(()) | Err(RaftLogError::Full { .. })), "{free} left: {result:?}");
         }
+
         files.set_free_bytes(PLENTY);
         assert_goes_on(log, dir.path(), 3);
     }

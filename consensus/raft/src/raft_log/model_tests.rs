@@ -125,6 +125,7 @@ impl Model {
         assert_eq!(loaded.hard_state, self.hard_state);
         assert_eq!(loaded.install, self.install);
         assert_eq!(loaded.replica, self.replica);
+
         let Some(span) = loaded.span else {
             assert!(self.entries.is_empty(), "group {group} lost its entries");
             return;
@@ -133,6 +134,7 @@ impl Model {
         let found = log.entries(GroupId(group), span.first, end, u64::MAX).unwrap();
         let same = found.iter().eq(self.entries.values());
         let indexes: Vec<_> = found.iter().map(|entry| entry.index).collect();
+
         assert!(same, "group {group}: found {indexes:?}, expected {:?}", self.entries.keys());
         for (index, entry) in &self.entries {
             assert_eq!(loaded.term(RaftIndex(*index)), Some(Term(entry.term)));
@@ -178,6 +180,7 @@ fn run(steps: &[Step], open: &dyn Fn() -> Box<dyn RaftLog>) {
             }
         }
     }
+
     drop(log);
     let log = open();
     for (group, model) in &models {

@@ -193,11 +193,13 @@ mod tests {
         let log = ManuallyDrop::new(open_engine_with(dir.path(), Arc::<Told>::clone(&told)));
         log.write(&[append(1, vec![entry(1, 1, b"kept")])], true).unwrap();
         assert_eq!(told.0.lock().unwrap().len(), 0);
+
         let raft = dir.path().join("raft");
         let storage = tidelog_engine::storage::os::OsStorage;
         for file in storage.list(&raft).unwrap() {
             storage.remove(&raft.join(file.name)).unwrap();
         }
+
         let write = || log.write(&[append(1, vec![entry(2, 1, b"lost")])], true);
         let written = std::panic::catch_unwind(std::panic::AssertUnwindSafe(write));
         assert!(!matches!(written, Ok(Ok(()))), "nobody may acknowledge this");
@@ -214,12 +216,14 @@ mod tests {
         // Not dropped: raft-engine panics if its last sync fails.
         let log = ManuallyDrop::new(open_engine_with(dir.path(), Arc::<Told>::clone(&told)));
         log.write(&[append(1, vec![entry(1, 1, b"destroyed")])], true).unwrap();
+
         let raft = dir.path().join("raft");
         let storage = tidelog_engine::storage::os::OsStorage;
         for file in storage.list(&raft).unwrap().iter().filter(|file| file.name.ends_with(".raftlog")) {
             let file = storage.open(&raft.join(&file.name), OpenMode::ReadWrite);
             file.unwrap().truncate(0).unwrap();
         }
+
         let write = || log.write(&[append(1, vec![entry(2, 1, b"behind a hole")])], true);
         let written = std::panic::catch_unwind(std::panic::AssertUnwindSafe(write));
         assert!(!matches!(written, Ok(Ok(()))), "nobody may acknowledge this");
@@ -232,6 +236,7 @@ mod tests {
             let bytes = read_whole(&storage, &raft.join(&file.name), 1 << 20).unwrap();
             replace_file(&storage, &copy.join(&file.name), &bytes).unwrap();
         }
+
         let reopened = EngineLog::open(Arc::new(storage), &copy, SMALL, told);
         assert!(matches!(reopened, Err(RaftLogError::Damaged { .. })), "the loss is hidden");
     }
@@ -243,6 +248,7 @@ mod tests {
         let storage: Arc<dyn Storage> = Arc::new(tidelog_engine::storage::os::OsStorage);
         let path = dir.path().join("file");
         replace_file(storage.as_ref(), &path, b"entries, unused").unwrap();
+
         let file = storage.open(&path, OpenMode::ReadWrite).unwrap();
         let placed = Placed::at(&storage, &path);
         placed.resizing(9, || file.truncate(9)).unwrap();
@@ -259,9 +265,10 @@ mod tests {
     #[test]
     fn a_file_that_was_replaced_is_not_the_one_that_was_opened() {
         let dir = tempfile::tempdir().unwrap();
-        let (storage, path): (Arc<dyn Storage>, _) =
-            (Arc::new(tidelog_engine::storage::os::OsStorage), dir.path().join("file"));
+        let storage: Arc<dyn Storage> = Arc::new(tidelog_engine::storage::os::OsStorage);
+        let path = dir.path().join("file");
         replace_file(storage.as_ref(), &path, b"opened").unwrap();
+
         let held = storage.open(&path, OpenMode::Read).unwrap();
         let placed = Placed::at(&storage, &path);
         placed.check().unwrap();

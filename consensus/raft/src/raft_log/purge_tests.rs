@@ -43,10 +43,13 @@ fn has_gap(numbers: &[u64]) -> bool {
 /// halted.
 #[test]
 fn entries_are_readable_during_a_purge() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(1 << 30));
+    let dir = tempfile::tempdir().unwrap();
+    let files = TestFiles::with_free_bytes(1 << 30);
     let log = Arc::new(files.open(dir.path(), SMALL).unwrap());
     fill(log.as_ref());
-    let (purging, before) = (Arc::clone(&log), numbers(dir.path()));
+
+    let purging = Arc::clone(&log);
+    let before = numbers(dir.path());
     files.before_the_next_read(move || drop(purging.purge().unwrap()));
     let found = log.entries(GroupId(1), RaftIndex(1), RaftIndex(4), u64::MAX).unwrap();
     assert_eq!(found, [1, 2, 3].map(|index| entry(index, 1, b"kept")));
@@ -57,16 +60,19 @@ fn entries_are_readable_during_a_purge() {
 /// found unexpected entries and panicked, which stopped the node.
 #[test]
 fn clearing_a_group_during_a_purge_does_not_stop_the_node() {
-    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(1 << 30));
+    let dir = tempfile::tempdir().unwrap();
+    let files = TestFiles::with_free_bytes(1 << 30);
     let log = Arc::new(files.open(dir.path(), SMALL).unwrap());
     (1..=30).for_each(|index| log.write(&[append(1, vec![entry(index, 1, &[7; 8000])])], true).unwrap());
     fill_seven(log.as_ref());
+
     let clearing = Arc::clone(&log);
     files.before_the_next_read(move || {
         clearing.write(&[GroupWrite { clear: true, ..GroupWrite::new(GroupId(1)) }], true).unwrap();
         (10..=25)
             .for_each(|index| clearing.write(&[append(1, vec![entry(index, 2, b"new")])], true).unwrap());
     });
+
     let panicked = log.purge();
     assert!(matches!(panicked, Err(RaftLogError::Io { .. })), "{panicked:?}");
     let assert_new = |log: &dyn RaftLog| {
@@ -101,6 +107,7 @@ fn nothing_is_removed_where_a_file_was_lost() {
     let log = open_engine(dir.path());
     (1..=40).for_each(|index| log.write(&[append(1, vec![entry(index, 1, &[7; 1500])])], true).unwrap());
     drop(log);
+
     let before = numbers(dir.path());
     OsStorage.remove(&dir.path().join("raft").join(format!("{:016}.raftlog", before[2]))).unwrap();
     for _ in 0..2 {

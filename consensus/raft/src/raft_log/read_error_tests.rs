@@ -18,6 +18,7 @@ fn a_file_that_cannot_be_read_is_not_cut() {
     for index in 1..=6 {
         log.write(&[append(1, vec![entry(index, 1, &[7; 1000])])], true).unwrap();
     }
+
     drop(log);
     let raft = dir.path().join("raft");
     let sizes = || -> Vec<(String, u64)> {
@@ -26,6 +27,7 @@ fn a_file_that_cannot_be_read_is_not_cut() {
         names.map(|name| (name.clone(), size(&name))).collect()
     };
     let before = sizes();
+
     for from in [300, 2_500, 5_900] {
         let opened = TestFiles::refusing(from).open(dir.path(), SMALL);
         assert!(

@@ -148,6 +148,7 @@ pub fn protect_references(
     if store_batches(engine, raft_log, group, log, covered)? {
         return Ok(None);
     }
+
     let mut places = Vec::new();
     for index in intact_references(raft_log, group, log, covered)? {
         let stored = raft_log.stored_entries(group, index, next(index), 0)?;
@@ -175,10 +176,12 @@ pub fn store_batches(
     if let Some(last) = references.last().or(log.references.last()) {
         engine.keep_referred(group, *last);
     }
+
     let Some(first) = references.first() else { return Ok(true) };
     // A write replaces all later entries, so it must have them too.
     let write = entries_from(raft_log, group, log, *first)?
         .map(|entries| GroupWrite { entries, ..GroupWrite::new(group) });
+
     // The write changes no entry. So after an error, it does not matter whether the disk has it.
     match write.map(|write| raft_log.write(&[write], true)) {
         None | Some(Err(RaftLogError::Full { .. })) => {
@@ -196,7 +199,8 @@ fn intact_references(
     log: &GroupLog,
     covered: RaftIndex,
 ) -> Result<Vec<RaftIndex>, RaftLogError> {
-    let (mut found, damaged) = (Vec::new(), log.damaged.as_ref().map_or(0, |(index, _)| index.get()));
+    let mut found = Vec::new();
+    let damaged = log.damaged.as_ref().map_or(0, |(index, _)| index.get());
     let mut index = next(covered);
     while index.get() < damaged {
         let whole = raft_log.entries(group, index, next(index), 0);
@@ -214,6 +218,7 @@ fn intact_references(
         }
         index = next(index);
     }
+
     found.extend(log.references.iter().copied().filter(|index| *index > covered));
     Ok(found)
 }
@@ -228,7 +233,8 @@ fn entries_from(
 ) -> Result<Option<Vec<Entry>>, RaftLogError> {
     let damaged = log.damaged.as_ref().map(|(index, _)| *index);
     let last = log.span.map(|span| span.last).or(damaged).unwrap_or(first);
-    let (mut entries, mut bytes) = (Vec::new(), 0_u64);
+    let mut entries = Vec::new();
+    let mut bytes = 0_u64;
     for index in (first.get()..=last.get()).map(RaftIndex) {
         let read = match raft_log.entries(group, index, next(index), 0) {
             Err(RaftLogError::Damaged { .. }) => raft_log.stored_entries(group, index, next(index), 0),
@@ -242,6 +248,7 @@ fn entries_from(
             ) => None,
             Err(error) => return Err(error),
         };
+
         bytes = bytes.saturating_add(entry.as_ref().map_or(0, |entry| wide(entry.data.len())));
         let Some(entry) = entry.filter(|_| bytes <= STORED_BYTES_MAX) else { return Ok(None) };
         entries.push(entry);
@@ -267,12 +274,14 @@ pub fn resolve(
     if !is_reference(&entry) {
         return Ok(entry);
     }
+
     let damaged = |path, found: String| RaftLogError::Damaged {
         path,
         place: format!("the batch of group {group}, entry {}", entry.index),
         expected: "the batch that the raft log refers to".to_owned(),
         found,
     };
+
     let Some((place, prefix, context)) = decode(&entry.data) else {
         return Err(damaged(data_dir.to_path_buf(), format!("a reference of {} bytes", entry.data.len())));
     };
@@ -313,6 +322,7 @@ impl RaftLog for Resolved {
                 Ok(_) | Err(_) => None,
             }
         });
+
         if let Some((index, error)) = damaged {
             log.begin_after(index, &error);
         }
@@ -327,7 +337,8 @@ impl RaftLog for Resolved {
         bytes_max: u64,
     ) -> Result<Vec<Entry>, RaftLogError> {
         let stored = self.stored.entries(group, low, high, bytes_max)?;
-        let (mut entries, mut bytes) = (Vec::with_capacity(stored.len()), 0_u64);
+        let mut entries = Vec::with_capacity(stored.len());
+        let mut bytes = 0_u64;
         for entry in stored {
             let entry = resolve(self.storage.as_ref(), &self.data_dir, group, entry)?;
             bytes = bytes.saturating_add(wide(entry.data.len()));
@@ -416,11 +427,15 @@ mod tests {
     /// Stored raft logs have these bytes, so they never change.
     #[test]
     fn a_reference_has_the_documented_bytes() {
-        let (generation, partition) = (7_u64.to_le_bytes(), 3_u32.to_le_bytes());
-        let (base, position, frame_len) = (9_u64.to_le_bytes(), 64_u64.to_le_bytes(), 500_u32.to_le_bytes());
+        let generation = 7_u64.to_le_bytes();
+        let partition = 3_u32.to_le_bytes();
+        let base = 9_u64.to_le_bytes();
+        let position = 64_u64.to_le_bytes();
+        let frame_len = 500_u32.to_le_bytes();
         let stored =
             [&generation[..], &partition, &base, &position, &frame_len, &[0xAB; 21], b"context"].concat();
         let (place, prefix, context) = decode(&stored).unwrap();
+
         assert_eq!((prefix, context), (&[0xAB; 21][..], &b"context"[..]));
         let folder = place.path(Path::new("/data")).parent().unwrap().to_path_buf();
         let log = LogId { generation: Generation(7), partition: Partition(3) };

@@ -120,6 +120,7 @@ impl SimLog {
         let (file, bytes) = opened.map_err(|source| disk_error(&path, "open the raft log", source))?;
         let mut state = State { file, end: 0, fenced: false, groups: BTreeMap::new() };
         let mut rest: &[u8] = &bytes;
+
         while let Some((changes, used)) = decode_record(Position(state.end), rest) {
             state.end = state.end.saturating_add(used);
             rest = rest.get(usize::try_from(used).unwrap_or(usize::MAX)..).unwrap_or_default();
@@ -127,10 +128,13 @@ impl SimLog {
                 state.change(change);
             }
         }
+
         if was_synced(&bytes, state.end) {
-            let (place, expected) = (format!("byte {}", state.end), "data that was synced".to_owned());
+            let place = format!("byte {}", state.end);
+            let expected = "data that was synced".to_owned();
             return Err(RaftLogError::Damaged { path, place, expected, found: "no valid record".to_owned() });
         }
+
         let log = Self { storage, path, options, state: Mutex::new(state) };
         log.keep_recovered(&bytes).map_err(|source| RaftLogError::Io {
             path: log.path.clone(),
@@ -150,6 +154,7 @@ impl SimLog {
         if seeded!(SkipRecoveredTailSync) {
             return Ok(());
         }
+
         write_again(state.file.as_ref(), 0..state.end)?;
         state.file.sync()?;
         self.storage.sync_dir(parent(&self.path))
@@ -194,6 +199,7 @@ impl SimLog {
         if damaged.iter().all(stays) {
             return Ok(());
         }
+
         let left = damaged.into_iter().map(|mark| if stays(&mark) { mark } else { 0 });
         let bytes: Vec<u8> = left.flat_map(u64::to_le_bytes).collect();
         let file = self.storage.open(&self.marks(group, held), OpenMode::ReadWrite)?;
@@ -239,6 +245,7 @@ impl SimLog {
         };
         let record = record.ok_or(ErrorKind::FileTooLarge).map_err(|kind| self.io("rewrite")(kind.into()))?;
         let replaced = replace_file(self.storage.as_ref(), &self.path, &record).map_err(self.io("rewrite"));
+
         state.fenced = !matches!(replaced, Err(RaftLogError::Full { .. }));
         replaced?;
         state.file =
@@ -252,6 +259,7 @@ impl SimLog {
         if state.fenced {
             return Err(self.io("write to a fenced log")(ErrorKind::Other.into()));
         }
+
         let record = encode_record(Position(state.end), &changes)
             .ok_or(ErrorKind::FileTooLarge)
             .map_err(|kind| self.io("write a record")(kind.into()))?;
@@ -263,6 +271,7 @@ impl SimLog {
                 Err(RaftLogError::Full { .. }) if self.take_spare(wide(record.len())) => write(),
                 written => written,
             };
+
             if matches!(written, Err(RaftLogError::Full { .. })) {
                 let removed = state.file.truncate(state.end).and_then(|()| state.file.sync());
                 removed.map_err(self.io("remove a part of a record"))?;
@@ -271,9 +280,11 @@ impl SimLog {
             written?;
             state.end = state.end.saturating_add(u64::try_from(record.len()).unwrap_or(u64::MAX));
         }
+
         if (sync || has_entries(&changes)) && !seeded!(SkipSync) {
             state.file.sync().map_err(self.io("sync"))?;
         }
+
         state.fenced = false;
         for change in changes {
             state.change(change);
@@ -364,7 +375,8 @@ impl RaftLog for SimLog {
     fn write(&self, writes: &[GroupWrite], sync: bool) -> Result<(), RaftLogError> {
         let mut state = self.locked();
         let mut spans = BTreeMap::new();
-        let (mut changes, mut replaced) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut replaced = Vec::new();
         for write in writes {
             let held = match spans.get(&write.group) {
                 _ if write.clear => None,
@@ -373,10 +385,12 @@ impl RaftLog for SimLog {
             };
             spans.insert(write.group, span_after(write.group, held, &write.entries)?);
             changes.extend(changes_of(write));
+
             let first = write.entries.first().map(|entry| entry.index);
             let first = first.filter(|first| held.is_some_and(|held| *first <= held.last.get()));
             replaced.extend(write.clear.then_some(1).or(first).map(|first| (write.group, first)));
         }
+
         self.append(&mut state, changes, sync)?;
         for (group, first) in replaced {
             if let Some(Err(error)) = state.groups.get(&group).map(|held| self.heal(group, held, first)) {
@@ -390,6 +404,7 @@ impl RaftLog for SimLog {
         let state = self.locked();
         let Some(held) = state.groups.get(&group) else { return Ok(GroupLog::default()) };
         self.check_disk(group, held)?;
+
         let mut log = GroupLog {
             span: held.span(),
             terms: Vec::new(),
@@ -400,8 +415,9 @@ impl RaftLog for SimLog {
             install: held.install,
             replica: held.replica,
         };
-        let (first, damaged) =
-            (log.span.map_or(0, |span| span.first.get()), self.damaged_entries(group, held));
+
+        let first = log.span.map_or(0, |span| span.first.get());
+        let damaged = self.damaged_entries(group, held);
         load_entries(&mut log, &self.path, group, |index| {
             let place = usize::try_from(index.get().saturating_sub(first)).unwrap_or(usize::MAX);
             self.check_entry(group, index.get(), &damaged)?;
@@ -424,6 +440,7 @@ impl RaftLog for SimLog {
         if high <= low {
             return Ok(Vec::new());
         }
+
         let state = self.locked();
         let held = state.groups.get(&group);
         let Some((held, span)) = held.and_then(|held| Some((held, held.span()?))) else {
@@ -431,8 +448,10 @@ impl RaftLog for SimLog {
         };
         self.check_disk(group, held)?;
         check_range(group, span, low, high)?;
+
         let mut entries: Vec<Entry> = Vec::new();
-        let (mut bytes, damaged) = (0_u64, self.damaged_entries(group, held));
+        let mut bytes = 0_u64;
+        let damaged = self.damaged_entries(group, held);
         for entry in held.from(low).take_while(|entry| entry.index < high.get()) {
             bytes = bytes.saturating_add(u64::from(entry.compute_size()));
             if bytes > bytes_max && !entries.is_empty() {
@@ -459,6 +478,7 @@ impl RaftLog for SimLog {
         if state.end < self.options.rewrite_bytes {
             return Ok(Vec::new());
         }
+
         self.rewrite(&mut state)?;
         let large = |held: &&Held| !held.entries.is_empty();
         if state.end < self.options.rewrite_bytes {

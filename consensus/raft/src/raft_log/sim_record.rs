@@ -39,6 +39,7 @@ pub(super) fn encode_record(position: Position, changes: &[Change]) -> Option<Ve
     for change in changes {
         encode_change(&mut body, change)?;
     }
+
     let len = u32::try_from(body.as_slice().len()).ok()?.to_le_bytes();
     let crc = checksum(position, len, body.as_slice()).to_le_bytes();
     Some([&crc, &len, body.as_slice()].concat())
@@ -75,6 +76,7 @@ pub(super) fn decode_record(position: Position, bytes: &[u8]) -> Option<(Vec<Cha
     if body.is_empty() || checksum(position, len, body) != crc {
         return None;
     }
+
     let mut body = FieldReader::new(body);
     let mut changes = Vec::new();
     while !body.left().is_empty() {

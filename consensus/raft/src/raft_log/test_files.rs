@@ -50,14 +50,16 @@ impl TestFiles {
         dir: &Path,
         options: EngineLogOptions,
     ) -> Result<EngineLog<Self>, RaftLogError> {
-        let (storage, policy) = (Arc::new(OsStorage), Arc::new(AbortOnSyncFailure));
+        let storage = Arc::new(OsStorage);
+        let policy = Arc::new(AbortOnSyncFailure);
         EngineLog::open_over(self.clone(), storage, &dir.join("raft"), options, policy)
     }
 }
 
 /// Copies the current files. No file is closed properly, like after a kill.
 pub(super) fn killed(dir: &Path) -> TempDir {
-    let (from, copy) = (dir.join("raft"), tempfile::tempdir().unwrap());
+    let from = dir.join("raft");
+    let copy = tempfile::tempdir().unwrap();
     let to = copy.path().join("raft");
     OsStorage.create_dir(&to).unwrap();
     for entry in OsStorage.list(&from).unwrap() {
@@ -84,6 +86,7 @@ impl Read for Reader {
         if self.at + u64::try_from(buf.len()).unwrap() > self.refused_from {
             return Err(io::Error::from_raw_os_error(5));
         }
+
         let read = self.inner.read(buf)?;
         self.at += u64::try_from(read).unwrap();
         Ok(read)
@@ -159,7 +162,8 @@ impl FileSystem for TestFiles {
     }
 
     fn new_reader(&self, handle: Arc<Self::Handle>) -> io::Result<Reader> {
-        let (inner, between) = (DefaultFileSystem.new_reader(handle)?, Arc::clone(&self.between));
+        let inner = DefaultFileSystem.new_reader(handle)?;
+        let between = Arc::clone(&self.between);
         Ok(Reader { inner, at: 0, refused_from: self.refused_from, between })
     }
 

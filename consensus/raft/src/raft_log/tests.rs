@@ -100,6 +100,7 @@ fn entries_hard_state_and_mark_are_there_after_reopening() {
         assert_eq!(one.span, Some(Span { first: RaftIndex(5), last: RaftIndex(7) }));
         assert_eq!(one.hard_state, hard_state(2, 1, 5));
         assert_eq!(one.install, Some(mark));
+
         let terms: Vec<_> = (4..=8).map(|index| one.term(RaftIndex(index))).collect();
         assert_eq!(terms, [None, Some(Term(1)), Some(Term(1)), Some(Term(2)), None]);
         assert_eq!(log.groups(), [GroupId(1), GroupId(2)]);
@@ -113,6 +114,7 @@ fn a_newer_leaders_entries_replace_the_suffix() {
         log.write(&[append(1, (1..=5).map(|index| entry(index, 1, b"old")).collect())], true).unwrap();
         log.write(&[append(1, vec![entry(3, 2, b"new")])], true).unwrap();
         drop(log);
+
         let log = open();
         let found = log.entries(GroupId(1), RaftIndex(1), RaftIndex(4), u64::MAX).unwrap();
         assert_eq!(found, [entry(1, 1, b"old"), entry(2, 1, b"old"), entry(3, 2, b"new")]);
@@ -135,6 +137,7 @@ fn gathered_writes_of_one_group_take_effect_in_order() {
         let third = append(1, vec![entry(5, 3, b"three")]);
         log.write(&[first, other, second, third], true).unwrap();
         drop(log);
+
         let log = open();
         let found = log.entries(GroupId(1), RaftIndex(1), RaftIndex(6), u64::MAX).unwrap();
         let terms: Vec<_> = found.iter().map(|entry| (entry.term, entry.data.to_vec())).collect();
@@ -171,6 +174,7 @@ fn clearing_and_writing_in_one_write_leaves_only_what_was_written() {
         };
         log.write(&[write], true).unwrap();
         drop(log);
+
         let log = open();
         let one = log.load(GroupId(1)).unwrap();
         assert_eq!(one.span, Some(Span { first: RaftIndex(41), last: RaftIndex(41) }));
@@ -190,11 +194,13 @@ fn the_owner_survives_a_clear_and_a_newer_replica_starts_empty() {
         log.write(&[replace, write], true).unwrap();
         log.purge().unwrap();
         drop(log);
+
         let log = open();
         let one = log.load(GroupId(1)).unwrap();
         assert_eq!((one.replica, one.span, one.hard_state.term), (Some(ReplicaId(7)), None, 3));
         log.write(&[GroupWrite { clear: true, ..GroupWrite::new(GroupId(1)) }], true).unwrap();
         drop(log);
+
         let log = open();
         let expected = GroupLog { replica: Some(ReplicaId(7)), ..GroupLog::default() };
         assert_eq!(log.load(GroupId(1)).unwrap(), expected);
@@ -249,6 +255,7 @@ fn an_overwritten_and_compacted_entry_does_not_come_back() {
     filler(41, 40);
     log.purge().unwrap();
     drop(log);
+
     let log = open_engine(dir.path());
     let loaded = log.load(GroupId(1)).unwrap();
     assert_eq!(loaded.span, Some(Span { first: RaftIndex(4), last: RaftIndex(7) }));
@@ -294,13 +301,15 @@ fn opening_syncs_what_it_keeps() {
 /// replica, and all others at any time.
 #[test]
 fn a_mark_damages_one_replica_of_the_simulated_log() {
-    let (disk, group) = (new_disk(), GroupId(1));
+    let disk = new_disk();
+    let group = GroupId(1);
     let log = open_sim(&disk);
     let of = |replica| GroupWrite {
         clear: true,
         replica: Some(ReplicaId(replica)),
         ..append(1, vec![entry(1, 1, b"a")])
     };
+
     log.write(&[of(3), append(2, vec![entry(1, 1, b"b")])], true).unwrap();
     disk.storage().open(Path::new("/data/raft/group-1-3"), OpenMode::CreateNew).unwrap();
     assert!(matches!(log.load(group), Err(RaftLogError::Damaged { .. })));
@@ -333,6 +342,7 @@ fn damage_in_an_older_file_is_reported_not_cut() {
     for index in 1..=40 {
         log.write(&[append(1, vec![entry(index, 1, &[7; 1000])])], true).unwrap();
     }
+
     drop(log);
     let raft = dir.path().join("raft");
     let names = OsStorage.list(&raft).unwrap();
@@ -340,12 +350,14 @@ fn damage_in_an_older_file_is_reported_not_cut() {
     let file = OsStorage.open(&raft.join(&oldest.name), OpenMode::ReadWrite).unwrap();
     file.write_at(Position(2000), &[&[0x5a; 4000]]).unwrap();
     drop(file);
+
     let opened = EngineLog::open(
         Arc::new(OsStorage),
         &dir.path().join("raft"),
         SMALL,
         Arc::new(CountSyncs::default()),
     );
+
     match opened {
         Err(RaftLogError::Damaged { .. }) => {}
         Err(other) => panic!("expected damage, found {other}"),
@@ -375,6 +387,7 @@ fn a_purge_deletes_files_and_names_the_group_that_keeps_others() {
     for index in 1..=100 {
         log.write(&[append(2, vec![entry(index, 1, &[7; 500])])], true).unwrap();
     }
+
     let mut named = Vec::new();
     for index in 1..=600 {
         log.write(&[append(1, vec![entry(index, 1, &[7; 1000])])], false).unwrap();
@@ -383,6 +396,7 @@ fn a_purge_deletes_files_and_names_the_group_that_keeps_others() {
             named.extend(log.purge().unwrap());
         }
     }
+
     assert!(named.contains(&GroupId(2)), "{named:?}");
     assert!(!named.contains(&GroupId(1)), "{named:?}");
     log.compact(GroupId(2), RaftIndex(100)).unwrap();

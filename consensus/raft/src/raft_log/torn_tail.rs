@@ -110,6 +110,7 @@ impl SummaryMark {
             // A new mark only makes the older summaries useless.
             Ok(None) | Err(_) => {}
         }
+
         // Small numbers are common at the end of other batches.
         let mark = secret.map(|secret| (secret ^ u64::from_le_bytes(*b"summary.")).to_le_bytes());
         mark.map_or(Ok(()), |mark| replace_file(storage, &path, &mark))?;
@@ -163,11 +164,14 @@ pub(super) fn intact_end(bytes: &[u8], file: FileNumber, mark: SummaryMark, is_n
         Some(0) => [MAGIC, &1_u64.to_be_bytes()].concat(),
         Some(_) | None => [MAGIC, &2_u64.to_be_bytes(), &0_u64.to_be_bytes()].concat(),
     };
+
     // A header that does not verify is a gap before the first batch.
     let mut end = if bytes.starts_with(&header) { header.len() } else { 0 };
     let is_torn = |from| is_newest && !was_synced(bytes.get(from..).unwrap_or_default(), file, mark);
-    let (mut after_damage, mut has_summary) = (None, false);
+    let mut after_damage = None;
+    let mut has_summary = false;
     let mut batches = Batches::of(bytes, file);
+
     while let Some(batch) = batches.next() {
         let batch_end = bytes.len().saturating_sub(batches.rest.len());
         let start = batch_end.saturating_sub(batch.length);
@@ -175,13 +179,19 @@ pub(super) fn intact_end(bytes: &[u8], file: FileNumber, mark: SummaryMark, is_n
             if is_torn(end) {
                 break;
             }
-            (after_damage, has_summary) = (Some(start), false);
+            after_damage = Some(start);
+            has_summary = false;
         }
-        (end, has_summary) = (batch_end, has_summary || mark.ends(&batch));
+
+        end = batch_end;
+        has_summary = has_summary || mark.ends(&batch);
     }
+
     if end < bytes.len() && !is_newest {
-        (after_damage, has_summary) = (Some(bytes.len()), false);
+        after_damage = Some(bytes.len());
+        has_summary = false;
     }
+
     let batches = after_damage.unwrap_or(header.len())..bytes.len();
     IntactEnd { new_header: after_damage.map(|_| header), batches, has_summary }
 }
@@ -267,6 +277,7 @@ impl<'a> Batches<'a> {
             return None;
         };
         self.budget = budget;
+
         let found = crc_fast::checksum(CrcAlgorithm::Crc32IsoHdlc, items);
         let written = u32::from_le_bytes(*checksum);
         let fits = |signature: &u32| u64::from(written ^ signature) == found;

@@ -66,6 +66,7 @@ fn a_damaged_batch_before_a_bad_block_is_not_cut() {
     for index in 1..=30 {
         write(&log, index);
     }
+
     drop(log);
     let mut damaged = bytes(&newest(dir.path()));
     let end_of_readable_batches = unproven(&damaged[..BAD_BLOCK], FileNumber(1)).end;
@@ -82,7 +83,8 @@ fn a_damaged_batch_before_a_bad_block_is_not_cut() {
 #[test]
 fn an_unreadable_summary_mark_is_replaced() {
     let disk = SimDisk::new(1);
-    let (storage, dir) = (disk.storage(), Path::new("/raft"));
+    let storage = disk.storage();
+    let dir = Path::new("/raft");
     storage.create_dir(dir).unwrap();
     let old = SummaryMark::of(storage.as_ref(), dir, Some(1)).unwrap();
     disk.spoil(&dir.join("summary-mark"), 0..1).unwrap();
@@ -101,7 +103,9 @@ fn a_flipped_bit_in_the_middle_of_the_newest_file_is_damage_and_nothing_is_cut()
     let log = open(dir.path()).unwrap();
     (1..=20).for_each(|index| write(&log, index));
     drop(log);
-    let (path, whole) = (newest(dir.path()), bytes(&newest(dir.path())));
+
+    let path = newest(dir.path());
+    let whole = bytes(&newest(dir.path()));
     for index in [1, 10, 18] {
         // A batch ends with its items. raft-engine checks them when it opens.
         let mut flipped = whole.clone();
@@ -124,6 +128,7 @@ fn a_restarted_first_file_is_not_truncated_either() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
     put(&newest(dir.path()), &[]);
+
     let log = open(dir.path()).unwrap();
     (1..=20).for_each(|index| write(&log, index));
     drop(log);
@@ -155,11 +160,13 @@ fn nothing_of_an_older_file_is_cut() {
     let log = open_engine(dir.path());
     (1..=200).for_each(|index| write(&log, index));
     drop(log);
+
     let older = files(dir.path()).into_iter().min().unwrap();
     let mut flipped = bytes(&older);
     let at = flipped.windows(6).rposition(|window| window == b"entry ").unwrap();
     flipped[at + 100] ^= 1;
     put(&older, &flipped);
+
     for _ in 0..2 {
         let found = open_engine(dir.path()).load(GroupId(1)).unwrap();
         let ((damaged, _), span) = found.damaged.zip(found.span).unwrap();
@@ -178,6 +185,7 @@ fn confirmed_entries_are_damaged_and_not_torn() {
     (1..=20).for_each(|index| write(&log, index));
     log.confirm_entries().unwrap();
     drop(log);
+
     let mut flipped = bytes(&newest(dir.path()));
     for index in [7, 20] {
         flipped[place_of(dir.path(), index) + 100] ^= 4;
@@ -194,12 +202,14 @@ fn old_batches_in_a_recycled_file_prove_nothing() {
     let log = open(dir.path()).unwrap();
     (1..=20).for_each(|index| write(&log, index));
     drop(log);
+
     let path = newest(dir.path());
     let whole = bytes(&path);
     let number: u64 = path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     let again = path.with_file_name(format!("{:016}.raftlog", number + 1));
     let end = place_of(dir.path(), 3) + 100;
     OsStorage.rename(&path, &again).unwrap();
+
     let mut recycled = whole;
     // A torn new batch, which ends inside the old batch 3.
     recycled[..end].fill(0x5a);
@@ -215,6 +225,7 @@ fn only_the_last_batch_with_entries_or_a_lone_header_is_unproven() {
     let log = open(dir.path()).unwrap();
     (1..=20).for_each(|index| write(&log, index));
     drop(log);
+
     let whole = bytes(&newest(dir.path()));
     let end = unproven(&whole, FileNumber(1));
     assert!((place_of(dir.path(), 19)..place_of(dir.path(), 20)).contains(&end.start), "{end:?}");

@@ -109,6 +109,7 @@ pub(super) fn span_after(
             |span| format!("entries {}..={}", span.first, span.last),
         ),
     };
+
     let mut last = first;
     for (entry, expected) in entries.iter().zip(first..) {
         if entry.index != expected {
@@ -116,6 +117,7 @@ pub(super) fn span_after(
         }
         last = entry.index;
     }
+
     let oldest = match held {
         None => first,
         Some(span) if first < span.first.get() || first > span.last.get().saturating_add(1) => {
@@ -156,14 +158,17 @@ pub(super) fn load_entries<E: Borrow<Entry>>(
                     Ok(_) | Err(_) => None,
                 });
                 let (damaged, error) = later.unwrap_or((index, error));
+
                 next = damaged.get();
                 log.span = (damaged < last).then(|| Span { first: RaftIndex(next.saturating_add(1)), last });
-                (log.terms, log.references) = (Vec::new(), Vec::new());
+                log.terms = Vec::new();
+                log.references = Vec::new();
                 log.damaged = Some((damaged, error.to_string()));
                 log.note_refusal(damaged, &error);
             }
             Err(error) => return Err(error),
         }
+
         let Some(after) = next.checked_add(1) else { break };
         next = after;
     }
@@ -176,6 +181,7 @@ fn note_entry(log: &mut GroupLog, index: RaftIndex, entry: &Entry) -> Result<(),
     if entry.index != index.get() {
         return Err((format!("index {index}"), format!("index {}", entry.index)));
     }
+
     let before = log.terms.last().map_or(0, |run| run.term.get());
     if entry.term < before {
         return Err((format!("a term of at least {before}"), format!("term {}", entry.term)));

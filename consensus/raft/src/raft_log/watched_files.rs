@@ -175,11 +175,13 @@ impl Opening {
         if let Some(block) = self.bad_blocks.among(path, wide(at)..wide(at + deciding_bytes(tail, file))) {
             return Err(block.into());
         }
+
         let Some(file) = file else { return Ok(()) };
         let older = self.newest.is_some_and(|newest| file < newest);
         if !older && !was_synced(tail, file, self.mark) {
             return Ok(());
         }
+
         let why = if older { "a newer file exists" } else { "later batches verify" };
         let found = format!("{name} does not verify at byte {at}, which was synced: {why}");
         let empty_batch = empty_batch_behind(tail, file)
@@ -238,7 +240,9 @@ impl<F: FileSystem> WatchedFiles<F> {
 
     fn handle(&self, path: &Path, inner: F::Handle) -> WatchedHandle<F> {
         let refusal = Refusal { opening: Arc::clone(&self.opening), said: Arc::default() };
-        let (files, inner, policy) = (Arc::clone(&self.files), Arc::new(inner), Arc::clone(&self.policy));
+        let files = Arc::clone(&self.files);
+        let inner = Arc::new(inner);
+        let policy = Arc::clone(&self.policy);
         let placed = Arc::new(Placed::at(&self.storage, path));
         WatchedHandle { files, inner, path: path.to_path_buf(), placed, policy, refusal }
     }
@@ -254,6 +258,7 @@ impl<F: FileSystem> WatchedFiles<F> {
         if len > wide(TAIL_BYTES_MAX) {
             return write_again(&file, 0..len);
         }
+
         let batches = unproven(&file.read(Position::ZERO, narrow(len))?, number);
         // The batches behind an unreadable block are unknown, and raft-engine may be able to read it.
         if file.refused(0..len).is_some() {
@@ -296,6 +301,7 @@ impl<F: FileSystem> WatchedHandle<F> {
         let length = self.inner.file_size()?.saturating_sub(offset).min(TAIL_BYTES_MAX);
         let mut reader = self.reader()?;
         reader.seek(SeekFrom::Start(u64::try_from(offset).map_err(io::Error::other)?))?;
+
         let mut tail = vec![0; length];
         let mut read = 0;
         while let Some(left) = tail.get_mut(read..).filter(|left| !left.is_empty()) {
@@ -304,6 +310,7 @@ impl<F: FileSystem> WatchedHandle<F> {
                 more => read += more,
             }
         }
+
         tail.truncate(read);
         Ok(tail)
     }
@@ -501,6 +508,7 @@ impl<F: FileSystem> FileSystem for WatchedFiles<F> {
             requests: self.early_syncs.clone(),
             file: None,
         };
+
         let is_rewritten = FileNumber::of(name_of(&handle.path), Queue::Rewrite).is_some();
         let is_appended = FileNumber::of(name_of(&handle.path), Queue::Append).is_some();
         Ok(PieceWriter {
@@ -543,7 +551,8 @@ mod tests {
 
     /// A writer, and its requests for early syncs.
     fn writer() -> (CountingWriter, Receiver<Arc<dyn File>>) {
-        let (disk, path) = (SimDisk::new(1), PathBuf::from("/file"));
+        let disk = SimDisk::new(1);
+        let path = PathBuf::from("/file");
         let file = disk.storage().open(&path, OpenMode::CreateNew).unwrap();
         let (requests, due) = crossbeam_channel::bounded(1);
         let placed = Arc::new(Placed::at(&disk.storage(), &path));
@@ -598,8 +607,10 @@ mod tests {
     /// although the older file still had its entries.
     #[test]
     fn each_batch_of_the_rewrite_queue_is_synced() {
-        let (dir, policy) = (tempfile::tempdir().unwrap(), Arc::new(Synced::default()));
-        let (storage, synced) = (Arc::new(OsStorage), Arc::<Synced>::clone(&policy));
+        let dir = tempfile::tempdir().unwrap();
+        let policy = Arc::new(Synced::default());
+        let storage = Arc::new(OsStorage);
+        let synced = Arc::<Synced>::clone(&policy);
         let opening = Arc::new(Opening::of(storage.as_ref(), dir.path(), SummaryMark(None)).unwrap());
         let files = WatchedFiles::new(Arc::new(DefaultFileSystem), storage, policy, opening).unwrap();
         let syncs = |name: &str| {

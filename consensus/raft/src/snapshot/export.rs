@@ -72,12 +72,14 @@ pub fn build_manifest(
             logs.push(LogFiles { log: log.log, files });
         }
     }
+
     // The manifest must not contain state of this replica only.
     let mut shared = Checkpoint { last_durable: checkpoint.applied, ..checkpoint.clone() };
     for log in &mut shared.logs {
         log.damage.clear();
         log.compacted = Compacted::default();
     }
+
     let checkpoint = shared.encode();
     Ok(Manifest { cluster, group: shared.group, snapshot: shared.applied, logs, checkpoint })
 }
@@ -94,6 +96,7 @@ fn list_files(
     if state.start == state.end && !has_active {
         return Ok(Vec::new());
     }
+
     let dir = log_dir(data_dir, log.log);
     let listed = storage.list(&dir).map_err(super::error::io(&dir, "list the log"))?;
     let bases: Vec<Offset> = listed
@@ -104,13 +107,16 @@ fn list_files(
     let mut files: Vec<SegmentFile> = Vec::new();
     let owner = Owner { cluster, log: log.log };
     let mut unusable = None;
+
     // From the newest to the oldest: each file tells where the one before it ends.
-    let (mut end, mut chain_end) = (state.end, state.chain);
+    let mut end = state.end;
+    let mut chain_end = state.chain;
     for base in bases.into_iter().rev() {
         let needed = end > state.start || (has_active && base == state.active_base);
         if !needed {
             break;
         }
+
         let is_active = has_active && base == state.active_base;
         let active_length = is_active.then_some(state.active_position.get());
         let slot = Slot { base, end, chain_end, active_length };
@@ -126,9 +132,12 @@ fn list_files(
                 listed
             }
         };
+
         files.push(listed);
-        (end, chain_end) = (base, listed.chain_start);
+        end = base;
+        chain_end = listed.chain_start;
     }
+
     // Compaction may have removed a tombstone here, while the other node's segment still has the deleted value.
     if let Some(refusal) = unusable.filter(|_| files.iter().any(|file| file.digest.is_some())) {
         return Err(refusal);
@@ -137,6 +146,7 @@ fn list_files(
         let found = format!("the segments before it, from offset {}, are missing", state.start);
         return Err(SnapshotError::NotExportable { log: log.log, base: end, found });
     }
+
     files.reverse();
     Ok(files)
 }
@@ -238,6 +248,7 @@ impl Exports {
         if held > BYTES_MAX || manifest_bytes > MANIFEST_BYTES_MAX {
             return None;
         }
+
         let digest = digest(&bytes);
         let metadata = SnapshotMetadata {
             snapshot: manifest.snapshot,
@@ -245,7 +256,9 @@ impl Exports {
             manifest_bytes,
             members: checkpoint.members,
         };
-        let (now, group) = (self.now_ms.load(Ordering::Relaxed), manifest.group);
+
+        let now = self.now_ms.load(Ordering::Relaxed);
+        let group = manifest.group;
         let progress = Arc::new(Mutex::new(Progress { at_ms: now, reached: BTreeMap::new() }));
         exports.insert(
             group,
@@ -309,11 +322,13 @@ impl BulkSource for Exports {
             .get(&request.group)
             .filter(|export| export.digest == request.digest)
             .map(|export| {
-                let (progress, now_ms) = (Arc::clone(&export.progress), Arc::clone(&self.now_ms));
+                let progress = Arc::clone(&export.progress);
+                let now_ms = Arc::clone(&self.now_ms);
                 let kept = Kept { progress, now_ms, peer, _pin: Arc::clone(&export.pin) };
                 kept.reach((0, 0));
                 (Arc::clone(&export.manifest), export.bytes.clone(), kept)
             });
+
         let (log, asked) = match (request.part, &kept) {
             (SnapshotPart::Manifest, Some((_, bytes, _))) => return Ok(Box::new(Whole(bytes.clone()))),
             (SnapshotPart::Manifest, None) => {
@@ -339,6 +354,7 @@ impl BulkSource for Exports {
                 return Err(unavailable("the segment is not sealed here").into());
             }
         };
+
         tracing::debug!(%peer, %log, base = %asked.base, "serving a segment of a snapshot");
         let listed = kept.and_then(|(manifest, _, kept)| {
             Some((kept, manifest.files().position(|file| file == (log, asked))?))
@@ -346,6 +362,7 @@ impl BulkSource for Exports {
         if listed.is_none() {
             return Ok(self.unlisted(log, &asked)?);
         }
+
         let path = place(&self.data_dir, log, asked.base);
         let file = open(&*self.storage, &path).map_err(super::error::io(&path, "open the segment"))?;
         Ok(Box::new(Prefix { file, total: asked.length, kept: listed }))

@@ -148,6 +148,7 @@ impl Fetcher {
             last_error: String::new(),
             fetched_bytes: 0,
         };
+
         if let Some((manifest, _)) = fetcher.staging.manifest(metadata.digest)? {
             fetcher.begin_files(&manifest)?;
         }
@@ -187,6 +188,7 @@ impl Fetcher {
             let group = self.metadata.group;
             return Err(SnapshotError::GaveUp { group, attempts, last: self.last_error.clone() });
         }
+
         let (part, position) = match &self.state {
             State::Manifest(bytes) => (SnapshotPart::Manifest, wide(bytes.len())),
             State::Files(_) => match self.settle_files()? {
@@ -194,6 +196,7 @@ impl Fetcher {
                 None => return Ok(Next::Staged(self.staged())),
             },
         };
+
         self.progressed = false;
         let request =
             SnapshotRequest { group: self.metadata.group, digest: self.metadata.digest, part }.encode();
@@ -209,6 +212,7 @@ impl Fetcher {
         if bytes.is_empty() {
             return Ok(());
         }
+
         self.progressed = true;
         self.fetched_bytes = self.fetched_bytes.saturating_add(wide(bytes.len()));
         let metadata = self.metadata;
@@ -230,6 +234,7 @@ impl Fetcher {
                     let found = format!("the node sent more than the {max} bytes in the manifest");
                     return Err(SnapshotError::Unverified { log, base: wanted.base, found });
                 }
+
                 let path = self.staging.path(log, wanted.base, Kind::Part);
                 part.file.write_at(Position(part.length), &[bytes]).map_err(io(path, "write to staging"))?;
                 part.length = length;
@@ -246,12 +251,14 @@ impl Fetcher {
         if let Ended::Broken(why) = how {
             self.last_error = why;
         }
+
         let manifest = match &mut self.state {
             State::Manifest(bytes) if wide(bytes.len()) == self.metadata.manifest_bytes => {
                 Some(Bytes::from(std::mem::take(bytes)))
             }
             State::Manifest(_) | State::Files(_) => None,
         };
+
         if let Some(bytes) = manifest {
             match check_manifest(&bytes, self.cluster, &self.metadata) {
                 Ok(manifest) => {
@@ -264,6 +271,7 @@ impl Fetcher {
                 }
             }
         }
+
         if self.progressed {
             self.sources.sent_bytes();
         } else {
@@ -333,6 +341,7 @@ impl Fetcher {
                 *damaged == log && range.start < wanted.end && wanted.base < range.end
             };
             let damaged = self.damage.iter().any(reaches);
+
             // Once a first part is valid, it is better than the local file, which may be longer.
             let trust_own = !damaged && !files.distrusted && files.valid_bytes == 0;
             match find_local(&self.staging, owner, &wanted, trust_own, self.committed.get(&log))? {
@@ -347,9 +356,11 @@ impl Fetcher {
                 }
             }
         }
+
         if files.current.as_ref().is_some_and(|part| part.length < wanted.length) {
             return Ok(false);
         }
+
         match complete(&self.staging, owner, &wanted) {
             Ok(()) => {
                 files.next_file();
@@ -383,6 +394,7 @@ impl Fetcher {
         let valid_bytes = cut_back(&self.staging, owner, wanted)?;
         let has_grown = valid_bytes > files.valid_bytes;
         files.valid_bytes = files.valid_bytes.max(valid_bytes);
+
         match self.sources.was_invalid(has_grown) {
             Some(1) => {}
             Some(_) => {
@@ -398,6 +410,7 @@ impl Fetcher {
                 return Err(error);
             }
         }
+
         tracing::warn!(%error, next = %self.sources.now(), "fetching the invalid part of a segment again");
         Ok(())
     }
@@ -430,6 +443,7 @@ fn check_manifest(
     if digest(bytes) != metadata.digest {
         return Err(bad_manifest(metadata, "its hash is not the one in the snapshot metadata"));
     }
+
     let fault = |fault| SnapshotError::Manifest { group: metadata.group, digest: metadata.digest, fault };
     let manifest = Manifest::decode(bytes).map_err(fault)?;
     if manifest.cluster != cluster
@@ -438,6 +452,7 @@ fn check_manifest(
     {
         return Err(bad_manifest(metadata, "it belongs to another cluster, group or entry"));
     }
+
     manifest.checkpoint().map_err(fault)?;
     Ok(manifest)
 }

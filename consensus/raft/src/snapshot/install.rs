@@ -55,6 +55,7 @@ pub fn install(
         let removed = engine.remove_checkpoints_before(request.group, snapshot.index);
         removed.map_err(|error| not_stored(request.group, error))?;
     }
+
     end_obsolete(engine, &checkpoint)?;
     let write = GroupWrite {
         clear: true,
@@ -173,6 +174,7 @@ fn put_in_place(
     if manifest.snapshot != snapshot {
         return Err(lost("the manifest for that entry".to_owned()));
     }
+
     let failed = |message: String| SnapshotError::Adopt { group, message };
     for (log, file) in manifest.files() {
         let staged = staging.path(log, file.base, Kind::Whole);
@@ -189,6 +191,7 @@ fn put_in_place(
             return Err(lost(format!("segment {} of log {log}", file.base)));
         }
     }
+
     engine.adopt_checkpoint(&checkpoint).map_err(|error| not_stored(group, error))?;
     Ok(checkpoint)
 }

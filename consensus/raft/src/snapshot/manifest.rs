@@ -93,10 +93,15 @@ impl Field for SegmentFile {
     }
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let (base, end, length) = (from.get("base")?, from.get("end")?, from.get("length")?);
-        let (chain_start, chain_end) = (from.get("chain_start")?, from.get("chain_end")?);
-        let (sealed, is_compacted) = (from.get("sealed")?, from.get::<bool>("compacted")?);
+        let base = from.get("base")?;
+        let end = from.get("end")?;
+        let length = from.get("length")?;
+        let chain_start = from.get("chain_start")?;
+        let chain_end = from.get("chain_end")?;
+        let sealed = from.get("sealed")?;
+        let is_compacted = from.get::<bool>("compacted")?;
         from.only("reserved", [0; 6])?;
+
         let digest = if is_compacted {
             Some(from.get("digest")?)
         } else {
@@ -152,7 +157,8 @@ impl Manifest {
     pub fn decode(bytes: &Bytes) -> Result<Self, ManifestFault> {
         let mut fields = FieldReader::new(bytes);
         fields.only("magic", MAGIC)?;
-        let (format, reserved): (u16, u16) = (fields.get("format")?, fields.get("reserved")?);
+        let format: u16 = fields.get("format")?;
+        let reserved: u16 = fields.get("reserved")?;
         let expected = fields.get("crc32c")?;
         let found = crc32c::crc32c(fields.left());
         if expected != found {
@@ -161,16 +167,20 @@ impl Manifest {
         if format != FORMAT {
             return Err(ManifestFault::UnknownFormat { found: format });
         }
+
         if reserved != 0_u16 {
             return Err(ManifestFault::Inconsistent("reserved bytes are not zero"));
         }
-        let (cluster, group, snapshot) =
-            (fields.get("cluster")?, fields.get("group")?, fields.get("snapshot")?);
+
+        let cluster = fields.get("cluster")?;
+        let group = fields.get("group")?;
+        let snapshot = fields.get("snapshot")?;
         let checkpoint_bytes: u32 = fields.get("checkpoint_bytes")?;
         let logs = fields.list("logs", LOGS_MAX)?;
         if usize::try_from(checkpoint_bytes) != Ok(fields.left().len()) {
             return Err(ManifestFault::Inconsistent("the checkpoint does not have the stated length"));
         }
+
         let manifest = Self { cluster, group, snapshot, logs, checkpoint: bytes.slice_ref(fields.left()) };
         manifest.check_files()?;
         Ok(manifest)
@@ -189,11 +199,13 @@ impl Manifest {
         {
             return Err(ManifestFault::Inconsistent("its checkpoint belongs to another group or entry"));
         }
+
         let mut files = self.logs.iter().peekable();
         for log in &checkpoint.logs {
             let held = files.next_if(|files| files.log == log.log);
             check_log(log, held.map_or(&[], |files| &files.files))?;
         }
+
         match files.next() {
             None => Ok(checkpoint),
             Some(_) => {
@@ -227,6 +239,7 @@ impl Manifest {
             if !sane(last) || !before.iter().all(|file| sane(file) && file.sealed) {
                 return Err(ManifestFault::Inconsistent("a file has an invalid length, or is not sealed"));
             }
+
             let joined =
                 log.files.is_sorted_by(|one, next| one.end == next.base && one.chain_end == next.chain_start);
             if !joined {
@@ -244,6 +257,7 @@ fn check_log(log: &LogCheckpoint, files: &[SegmentFile]) -> Result<(), ManifestF
     if !log.damage.is_empty() || log.compacted != Compacted::default() {
         return Err(ManifestFault::Inconsistent("its checkpoint has facts about one disk"));
     }
+
     let Some(last) = files.last() else {
         let empty = state.start == state.end && !has_active;
         return if empty {
@@ -252,6 +266,7 @@ fn check_log(log: &LogCheckpoint, files: &[SegmentFile]) -> Result<(), ManifestF
             Err(ManifestFault::Inconsistent("the files of a log are missing"))
         };
     };
+
     let reaches = last.end == state.end && last.chain_end == state.chain;
     let begins = files.first().is_some_and(|first| first.base <= state.start);
     let active = if has_active {
@@ -259,6 +274,7 @@ fn check_log(log: &LogCheckpoint, files: &[SegmentFile]) -> Result<(), ManifestF
     } else {
         last.sealed
     };
+
     if reaches && begins && active {
         Ok(())
     } else {

@@ -67,20 +67,25 @@ pub fn remove_obsolete(
     for (log, file) in manifest.files() {
         of_snapshot.entry(log).and_modify(|start| *start = file.base.min(*start));
     }
+
     for log in deleted {
         trimmed.insert(*log, Offset(u64::MAX));
         of_snapshot.insert(*log, Offset(u64::MAX));
     }
+
     // Another leader may have offered a newer snapshot before.
     let mut starts = recorded(&staging)?;
     for (log, start) in of_snapshot {
         let Some(end) = engine.checkpointed_end(log) else { continue };
         raise(&mut starts.logs, log, start.min(end));
     }
+
     for (log, start) in trimmed {
         raise(&mut starts.trimmed, log, start);
     }
-    let (path, content) = (staging.dir().join(OBSOLETE), starts.to_bytes());
+
+    let path = staging.dir().join(OBSOLETE);
+    let content = starts.to_bytes();
     let file = [crc32c::crc32c(&content).to_le_bytes().as_slice(), &content].concat();
     let write = || replace_file(staging.storage.as_ref(), &path, &file);
     engine

@@ -65,6 +65,7 @@ pub(super) fn find_local(
         drop(file);
         staging.rename(&whole, &part)?;
     }
+
     let in_place = staging.open(&staging.place(owner.log, wanted.base), OpenMode::Read)?;
     let is_checkpointed = committed.is_some_and(|state| wanted.base < state.sealed_end());
     if trust_own
@@ -74,6 +75,7 @@ pub(super) fn find_local(
     {
         return Ok(LocalFile::InPlace);
     }
+
     let own = in_place.filter(|held| trust_own && begins_as(&**held, owner, wanted));
     let committed_bytes = match committed {
         Some(_) if is_checkpointed => u64::MAX,
@@ -83,6 +85,7 @@ pub(super) fn find_local(
     let own_length =
         own.as_ref().map_or(Ok(0), |held| held.len()).map_err(io(&part, "get the file length"))?;
     let own_length = own_length.min(committed_bytes).min(wanted.length);
+
     if let Some(file) = staging.open(&part, OpenMode::ReadWrite)? {
         let length = file.len().map_err(io(&part, "get the file length"))?;
         if length <= wanted.length && length >= own_length {
@@ -92,9 +95,11 @@ pub(super) fn find_local(
                 return Ok(LocalFile::Part(Part { file, length }));
             }
         }
+
         drop(file);
         staging.remove(&part)?;
     }
+
     let file = staging.storage.open(&part, OpenMode::CreateNew).map_err(io(&part, "create the file"))?;
     let length = match own {
         Some(held) => copy(&*held, &*file, own_length).map_err(io(&part, "copy the first part"))?,

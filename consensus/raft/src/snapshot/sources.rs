@@ -42,7 +42,8 @@ impl Sources {
 
     /// Sets the other nodes. The current node stays the same if it is still among them.
     pub(super) fn set_others(&mut self, others: &[NodeId]) {
-        let (first, now) = (self.first(), self.now());
+        let first = self.first();
+        let now = self.now();
         let others: BTreeSet<_> = others.iter().copied().filter(|node| *node != first).collect();
         self.nodes = std::iter::once(first).chain(others).collect();
         self.turn = self.nodes.iter().position(|node| *node == now).unwrap_or(0);
@@ -144,6 +145,7 @@ mod tests {
         sources.sent_nothing();
         sources.sent_nothing();
         assert_eq!(sources.now(), NodeId(0), "2 is not asked again while there are others");
+
         sources.next_file();
         sources.sent_nothing();
         sources.sent_nothing();
@@ -158,6 +160,7 @@ mod tests {
         sources.set_others(&[NodeId(0)]);
         sources.sent_bytes();
         assert_eq!(sources.was_invalid(true), Some(1));
+
         let mut asked = Vec::new();
         while sources.rounds() < 2 {
             asked.push(sources.now().get());

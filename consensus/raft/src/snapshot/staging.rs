@@ -75,6 +75,7 @@ impl Staging {
         file.sync().map_err(unsynced(&path))?;
         write_again(&file, 0..length).map_err(io(&path, "write the file again"))?;
         file.sync().map_err(unsynced(&path))?;
+
         let dir = log_dir(&self.data_dir, log);
         create_dir_durably(&*self.storage, &self.data_dir, &dir).map_err(unsynced(&dir))?;
         self.storage.sync_dir(&dir).map_err(unsynced(&dir))
@@ -105,6 +106,7 @@ impl Staging {
             }
             Err(source) => return Err(SnapshotError::Io { path, action: "read the manifest", source }),
         };
+
         if digest(&bytes) != expected {
             return Ok(None);
         }
@@ -118,7 +120,8 @@ impl Staging {
 
     /// Records durably that a repair begins.
     pub(super) fn begin_repair(&self, snapshot: EntryId, digest: u64) -> Result<(), SnapshotError> {
-        let (path, mut mark) = (self.dir.join(REPAIR), FieldWriter::new());
+        let path = self.dir.join(REPAIR);
+        let mut mark = FieldWriter::new();
         mark.put(&snapshot.index).put(&snapshot.term).put(&digest);
         replace_file(&*self.storage, &path, &mark.into_bytes()).map_err(io(&path, "write the file"))
     }

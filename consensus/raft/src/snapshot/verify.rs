@@ -122,6 +122,7 @@ pub(super) fn describe(file: &dyn File, log: LogId) -> Option<SegmentFile> {
         sealed: false,
         digest: header.digest,
     };
+
     let Ok(footer) = footer(file, Owner { cluster: header.cluster, log }, length) else {
         return Some(beginning);
     };

@@ -84,7 +84,9 @@ pub(super) async fn serve(
                 Ok(Ok(())) | Err(_) => continue,
             },
         };
-        let (shared, member) = (Arc::clone(&shared), Arc::clone(&member));
+
+        let shared = Arc::clone(&shared);
+        let member = Arc::clone(&member);
         requests.spawn(async move { serve_one(&shared, &facts, &member, send, receive).await });
     }
 }
@@ -103,6 +105,7 @@ async fn serve_one(
     // The connection's stream limit also limits the requests that wait here.
     let Ok(request) = timeout(stall, read_request(&mut receive, peer.node)).await else { return Ok(()) };
     let request = request?;
+
     match request {
         (Kind::Rpc, _, request) => {
             let Ok(_permit) = shared.ask_slots.try_acquire() else {
@@ -110,6 +113,7 @@ async fn serve_one(
             };
             let member = member.load(Ordering::Acquire);
             let asker = Asker { hello: peer, origin: facts.origin, member };
+
             match shared.asks.ask(asker, request).await {
                 Ok(answer) if answer.len() > ANSWER_BYTES_MAX => {
                     refuse(&mut send, stall, "the response exceeds the size limit").await
@@ -147,7 +151,8 @@ async fn transfer(
     position: u64,
     request: Bytes,
 ) -> Result<(), TransportError> {
-    let (source, stall) = (Arc::clone(&shared.bulk), shared.tuning.bulk_stall);
+    let source = Arc::clone(&shared.bulk);
+    let stall = shared.tuning.bulk_stall;
     let opened = tokio::task::spawn_blocking(move || source.open(node, request)).await;
     let mut object = match opened {
         Ok(Ok(object)) if position <= object.total() => object,
@@ -155,11 +160,13 @@ async fn transfer(
         Ok(Err(reason)) => return refuse(&mut send, stall, &reason.to_string()).await,
         Err(_) => return refuse(&mut send, stall, "internal error").await,
     };
+
     let total = object.total();
     let Ok(Ok(())) = timeout(stall, send.write_all(&head(SERVED, 0, total))).await else {
         return Ok(());
     };
     let mut at = position;
+
     while at < total {
         let left = usize::try_from(total.saturating_sub(at)).unwrap_or(STEP).min(STEP);
         let read = tokio::task::spawn_blocking(move || {
@@ -176,10 +183,12 @@ async fn transfer(
                 return Ok(()); // Dropping the stream tells the peer.
             }
         };
+
         let len = bytes.len();
         if let Some(delay) = object.delay(len) {
             tokio::time::sleep(delay).await;
         }
+
         // A peer that reads nothing loses its slot. It can fetch the rest later.
         match timeout(stall, send.write_chunk(bytes)).await {
             Ok(Ok(())) => {}
@@ -188,6 +197,7 @@ async fn transfer(
         shared.metrics.bulk_bytes_sent.inc_by(wide(len));
         at = at.saturating_add(wide(len));
     }
+
     // If the peer stopped reading, it needs no more data.
     send.finish().or(Ok(()))
 }
@@ -254,7 +264,8 @@ pub(super) struct BulkReader {
 
 impl BulkReader {
     pub(super) fn new(shared: &Shared, stream: quinn::RecvStream, node: NodeId, total: u64) -> Self {
-        let (stall, metrics) = (shared.tuning.bulk_stall, Arc::clone(&shared.metrics));
+        let stall = shared.tuning.bulk_stall;
+        let metrics = Arc::clone(&shared.metrics);
         Self { stream, node, position: 0, total, stall, metrics, slot: None }
     }
 
@@ -264,15 +275,18 @@ impl BulkReader {
         if left == 0 {
             return Ok(None);
         }
+
         // Reading never waits while data is available. Without this yield, a caller's loop could
         // block the connection's task on this thread. The peer would then get no packets and close
         // the connection.
         tokio::task::yield_now().await;
+
         let step = usize::try_from(left).unwrap_or(STEP).min(STEP);
         let read = timeout(self.stall, self.stream.read_chunk(step, true)).await;
         let peer = Remote::Node(self.node);
         let read =
             read.map_err(|_| TransportError::Timeout { peer, action: "send bulk data", limit: self.stall })?;
+
         match read {
             Ok(Some(chunk)) => {
                 self.metrics.bulk_bytes_received.inc_by(wide(chunk.bytes.len()));
@@ -325,6 +339,7 @@ async fn fetch(
     let answer = timeout(limit, answer).await;
     let action = "answer a bulk request";
     let (stream, total) = answer.map_err(|_| TransportError::Timeout { peer, action, limit })??;
+
     if position > total {
         return Err(TransportError::BulkEnded { node, position, total });
     }
@@ -339,12 +354,14 @@ async fn open_request(
     request: Bytes,
     position: u64,
 ) -> Result<quinn::RecvStream, TransportError> {
-    let (bytes, max) = (wide(request.len()), wide(BULK_REQUEST_BYTES_MAX));
+    let bytes = wide(request.len());
+    let max = wide(BULK_REQUEST_BYTES_MAX);
     let too_large = || TransportError::TooLarge { node, what: "bulk request", bytes, max };
     let length = u32::try_from(request.len()).map_err(|_| too_large())?;
     if request.len() > BULK_REQUEST_BYTES_MAX {
         return Err(too_large());
     }
+
     let head = head(kind.head(), length, position);
     let lost = |source| TransportError::from_closed(Remote::Node(node), source);
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
@@ -352,6 +369,7 @@ async fn open_request(
         send.write_all_chunks(&mut [head, request]).await.map_err(|_| ())?;
         send.finish().map_err(|_| ())
     };
+
     // If sending fails, the response or the closed connection tells the reason.
     if asked.await.is_err() {
         tracing::debug!(%node, "the peer did not read a request");
@@ -402,6 +420,7 @@ async fn answer(
     if total > max {
         return Err(TransportError::TooLarge { node, what: "answer", bytes: total, max });
     }
+
     let mut reader = BulkReader::new(shared, receive, node, total);
     let mut gathered = BytesMut::new();
     while let Some(bytes) = reader.next().await? {

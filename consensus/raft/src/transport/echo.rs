@@ -68,15 +68,18 @@ impl Shared {
     ) -> Result<(), TransportError> {
         if payload.len() > ECHO_BYTES_MAX {
             let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
-            let (bytes, max) = (count(payload.len()), count(ECHO_BYTES_MAX));
+            let bytes = count(payload.len());
+            let max = count(ECHO_BYTES_MAX);
             return Err(TransportError::TooLarge { node: to, what: "echo", bytes, max });
         }
+
         let not_sent = TransportError::NotConnected { node: to };
         let Some((waiting, told)) = self.echoes.begin(to) else { return Err(not_sent) };
         let message = encode(waiting.number, payload);
         if self.push(to, lane_of(&message), Kind::EchoRequest, message).is_err() {
             return Err(not_sent);
         }
+
         let late =
             TransportError::Timeout { peer: Remote::Node(to), action: "answer an echo", limit: within };
         match tokio::time::timeout(within, told).await {

@@ -34,6 +34,7 @@ pub(super) async fn process_ended(connection: &quinn::Connection) {
         tracing::debug!(%peer, "this network refuses the datagrams that check whether the peer runs");
         return std::future::pending().await;
     }
+
     let received = || connection.stats().udp_rx.datagrams;
     let mut before = received();
     // A peer behind address translation may get another port.

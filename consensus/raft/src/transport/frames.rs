@@ -131,6 +131,7 @@ pub(super) fn encode_head(kind: Kind, length: usize) -> Option<Bytes> {
     if length > MESSAGE_BYTES_MAX {
         return None;
     }
+
     let mut head = BytesMut::with_capacity(FRAME_HEAD);
     head.put_u32_le(u32::try_from(length).ok()?);
     let (kind, group) = kind.encode();
@@ -142,8 +143,11 @@ pub(super) fn encode_head(kind: Kind, length: usize) -> Option<Bytes> {
 /// Decodes the length of the message and its kind.
 pub(super) fn decode_head(head: [u8; FRAME_HEAD], node: NodeId) -> Result<(usize, Kind), TransportError> {
     let [l0, l1, l2, l3, kind, group @ ..] = head;
-    let (length, group) = (u32::from_le_bytes([l0, l1, l2, l3]), GroupId(u64::from_le_bytes(group)));
-    let (bytes, max) = (u64::from(length), wide(MESSAGE_BYTES_MAX));
+    let length = u32::from_le_bytes([l0, l1, l2, l3]);
+    let group = GroupId(u64::from_le_bytes(group));
+    let bytes = u64::from(length);
+    let max = wide(MESSAGE_BYTES_MAX);
+
     match usize::try_from(length) {
         Ok(length) if length <= MESSAGE_BYTES_MAX => match Kind::decode(kind, group) {
             Some(kind) => Ok((length, kind)),
@@ -179,6 +183,7 @@ pub(super) async fn read_bytes(
             }
             Err(error) => return Err(broken_off(quinn::ReadExactError::ReadError(error), node)),
         };
+
         if gathered.is_empty() && chunk.len() == length {
             return Ok(chunk);
         }

@@ -72,6 +72,7 @@ async fn connect(
             TransportError::Refused { peer, reason: error.to_string(), is_id_taken: false }
         }
     })?;
+
     let limit = shared.tuning.handshake;
     match timeout(limit, connecting).await {
         Ok(connected) => connected.map_err(|source| TransportError::from_closed(peer, source)),
@@ -106,30 +107,36 @@ async fn exchange(
     let peer = Remote::Node(node);
     let lost = |source| TransportError::from_closed(peer, source);
     shared.check_certificate(connection)?;
+
     let has_member = shared.peer(node).is_some_and(|known| known.is_connected_member());
     if gives_up(shared.hello.node, node, has_member) {
         return Err(TransportError::Duplicate { peer });
     }
+
     let (mut send, mut receive) = connection.open_bi().await.map_err(lost)?;
     let ours = shared.introduction(VERSIONS);
     let malformed = || TransportError::Malformed { node, what: "hello" };
     if send.write_all(&ours.encode()).await.is_err() {
         return Err(connection.close_reason().map_or_else(malformed, lost));
     }
+
     let mut bytes = [0; HELLO_LEN];
     receive.read_exact(&mut bytes).await.map_err(|error| broken_off(error, node))?;
     let theirs = HelloFrame::decode(&bytes).map_err(|_| malformed())?;
     check_cluster(shared, connection, &theirs)?;
     if theirs.hello.node != node {
-        let (address, claimed) = (connection.remote_address(), theirs.hello.node);
+        let address = connection.remote_address();
+        let claimed = theirs.hello.node;
         return Err(TransportError::WrongNode { address, expected: node, claimed });
     }
+
     agree_on_version(shared, &theirs)?;
     Ok(theirs)
 }
 
 fn agree_on_version(shared: &Shared, frame: &HelloFrame) -> Result<u16, TransportError> {
-    let (node, theirs) = (frame.hello.node, frame.versions);
+    let node = frame.hello.node;
+    let theirs = frame.versions;
     common_version(VERSIONS, theirs).ok_or(TransportError::Version {
         node,
         own: shared.hello.node,
@@ -145,7 +152,8 @@ fn check_cluster(
 ) -> Result<(), TransportError> {
     let Identity { cluster, node, .. } = theirs.hello;
     if cluster != shared.hello.cluster {
-        let (address, ours) = (connection.remote_address(), shared.hello.cluster);
+        let address = connection.remote_address();
+        let ours = shared.hello.cluster;
         return Err(TransportError::ForeignCluster { address, ours, theirs: cluster });
     }
     check_origin(node, shared.directory().origin, theirs.origin)
@@ -184,6 +192,7 @@ impl Greeted {
         if let Ok(Ok(())) = timeout(shared.tuning.handshake, self.send.write_all(&hello)).await {
             return Ok(self.connection);
         }
+
         let malformed = TransportError::Malformed { node, what: "hello: it stopped reading the response" };
         let lost = |source| TransportError::from_closed(Remote::Node(node), source);
         Err(self.connection.close_reason().map_or(malformed, lost))
@@ -211,6 +220,7 @@ async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<G
     let no_hello =
         || TransportError::Refused { peer, reason: "it sent no hello".to_owned(), is_id_taken: false };
     receive.read_exact(&mut bytes).await.map_err(|_| no_hello())?;
+
     let Ok(theirs) = HelloFrame::decode(&bytes) else {
         shared.metrics.violations.inc();
         return Err(no_hello());
@@ -218,10 +228,13 @@ async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<G
     let node = theirs.hello.node;
     check_cluster(shared, connection, &theirs)?;
     expect_node(connection, shared.hello.cluster, node)?;
+
     if node == shared.hello.node {
-        let (address, expected) = (connection.remote_address(), node);
+        let address = connection.remote_address();
+        let expected = node;
         return Err(TransportError::OurOwnNode { address, node: expected });
     }
+
     let version = agree_on_version(shared, &theirs)?;
     Ok(Greeted { connection: connection.clone(), facts: LinkFacts::of(&theirs, node), version, send })
 }

@@ -52,7 +52,9 @@ impl HelloFrame {
         if versions.0 > versions.1 {
             return Err(MalformedField { field: "versions", problem: "the oldest is above the newest" });
         }
-        let (hello, session) = (from.get("hello")?, from.get("session")?);
+
+        let hello = from.get("hello")?;
+        let session = from.get("session")?;
         let origin = Some(from.get("origin")?).filter(|origin| *origin != Incarnation::default());
         Ok(Self { versions, hello, session, origin, named_at: from.get("named_at")? })
     }

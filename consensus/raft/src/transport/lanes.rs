@@ -108,6 +108,7 @@ impl Outbox {
         if !self.has_space(stream, message.bytes()) {
             return false;
         }
+
         let of_lane = self.lanes.entry(stream.lane).or_default();
         let queue = self.queues.entry(stream).or_insert_with(|| {
             let (sender, frames) = mpsc::channel(self.frames_max);
@@ -124,6 +125,7 @@ impl Outbox {
         if self.lanes.get(&stream.lane).map_or(0, held) < self.bytes_max {
             return true;
         }
+
         let busy = self.queues.values().filter(|queue| held(&queue.bytes) > 0).count();
         let own = self.queues.get(&stream).map_or(0, |queue| held(&queue.bytes));
         own + bytes <= self.bytes_max / (busy + 1)
@@ -157,6 +159,7 @@ fn counted_frame(head: Bytes, message: Pieces, counters: [Arc<AtomicUsize>; 2]) 
     for counter in &counters {
         counter.fetch_add(frame_bytes, Ordering::Relaxed);
     }
+
     let mut pieces = message.0;
     pieces.retain(|piece| !piece.is_empty());
     pieces.insert(0, head);
@@ -197,6 +200,7 @@ async fn send_stream(
         Ok(stream) => stream,
         Err(source) => return lost(source),
     };
+
     // All other streams have the default of quinn, which is 0.
     let priority = i32::from(drain.stream.goes_first());
     if stream.set_priority(priority).is_err()
@@ -204,6 +208,7 @@ async fn send_stream(
     {
         return refused();
     }
+
     while let Some(mut frame) = drain.frames.recv().await {
         let frame_bytes = frame.bytes();
         if stream.write_all_chunks(&mut frame.0).await.is_err() {
@@ -278,6 +283,7 @@ impl Receiver {
             return Err(TransportError::TooLarge { node, what: "set of unfinished messages", bytes, max });
         };
         let message = read_bytes(stream, length, node).await?;
+
         self.shared.metrics.frames_received.inc();
         self.shared.metrics.bytes_received.inc_by(wide(FRAME_HEAD + length));
         Ok((kind, message))
@@ -289,6 +295,7 @@ impl Receiver {
             shared.metrics.dropped_guest().inc();
             return Ok(());
         }
+
         match kind {
             Kind::Raft(group) => shared.events.message(*node, lane, group, message),
             Kind::EchoRequest => echo::requested(shared, *node, message)?,

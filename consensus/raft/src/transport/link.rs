@@ -74,9 +74,11 @@ pub fn judge(link: &LinkFacts, directory: &Directory, seen: Option<&Seen>) -> Re
         }
         Some(_) | None => {}
     }
+
     if directory.index == RaftIndex::ZERO {
         return Ok(());
     }
+
     match known {
         Some(KnownIncarnation::Unbound) => Ok(()),
         Some(KnownIncarnation::Bound(known)) if known.incarnation == link.peer.incarnation => {
@@ -121,6 +123,7 @@ pub(super) fn admit(
         let taken = TransportError::NodeIdTaken { node, found, seen: current.peer.incarnation };
         return if current_member && !member { Err(taken) } else { Ok(()) };
     }
+
     not_older(candidate, &current.seen())?;
     if current.peer.boot_epoch == candidate.peer.boot_epoch && current.dialler < candidate.dialler {
         return Err(TransportError::Duplicate { peer: Remote::Node(candidate.peer.node) });

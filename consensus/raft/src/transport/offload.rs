@@ -175,6 +175,7 @@ impl AsyncUdpSocket for OffloadSocket {
         if self.join(call)? {
             return Ok(());
         }
+
         let Some(train) = Train::begin(call, self.socket.max_transmit_segments()) else {
             return self.socket.try_send(call);
         };

@@ -44,6 +44,7 @@ pub(super) fn know(shared: &Arc<Shared>, directory: Directory) {
             shared.runtime.spawn(keep_connected(Arc::clone(shared), peer));
         }
     }
+
     let peers: Vec<_> = shared.peers().values().cloned().collect();
     for peer in peers {
         if !nodes.contains(&peer.node) {
@@ -67,6 +68,7 @@ async fn judge_again(shared: Arc<Shared>, peer: Arc<Peer>) {
             close(&link.connection, &foreign);
             return;
         }
+
         let standing = judge(&facts, &directory, seen.as_ref());
         let was = link.member.swap(standing.is_ok(), Ordering::AcqRel);
         if standing.is_ok() {
@@ -74,6 +76,7 @@ async fn judge_again(shared: Arc<Shared>, peer: Arc<Peer>) {
         }
         (was != standing.is_ok()).then_some((facts, standing))
     };
+
     match changed {
         Some((facts, Ok(()))) => shared.events.up(&facts.peer),
         Some((_, Err(cause))) => {
@@ -94,6 +97,7 @@ pub(super) async fn accept(shared: Arc<Shared>) {
             incoming.retry().unwrap_or_else(|error| error.into_incoming().refuse());
             continue;
         }
+
         let Ok(permit) = Arc::clone(&shared.handshake_slots).try_acquire_owned() else {
             shared.metrics.handshakes_failed.inc();
             incoming.refuse();
@@ -104,6 +108,7 @@ pub(super) async fn accept(shared: Arc<Shared>) {
             let address = incoming.remote_address();
             let greeted = greet(&shared, incoming).await;
             drop(permit);
+
             let outcome = match greeted {
                 Ok(greeted) => use_accepted(&shared, greeted).await,
                 Err(error) => Err(error),
@@ -148,6 +153,7 @@ async fn use_accepted(shared: &Arc<Shared>, greeted: Greeted) -> Result<(), Tran
     let standing =
         peer.admits(&shared.directory(), &facts).inspect_err(|error| close(&greeted.connection, error))?;
     let connection = greeted.answer(shared).await?;
+
     use_connection(shared, &peer, connection, facts, standing);
     drop(turn);
     Ok(())
@@ -182,11 +188,14 @@ fn use_connection(
     if standing.is_ok() {
         state.seen = Some(facts.seen());
     }
+
     let serial = state.serial;
-    let (connection_kept, flag) = (connection.clone(), Arc::clone(&member));
+    let connection_kept = connection.clone();
+    let flag = Arc::clone(&member);
     let link = Link { serial, facts, connection: connection_kept, outbox, member: flag };
     let before = state.link.replace(link);
     drop(state);
+
     if let Some(before) = before {
         let cause = TransportError::Replaced { node, boot_epoch: facts.peer.boot_epoch };
         close(&before.connection, &cause);
@@ -196,14 +205,17 @@ fn use_connection(
             shared.events.down(node, &cause);
         }
     }
+
     shared.metrics.connected.inc();
     match standing {
         Ok(()) => shared.events.up(&facts.peer),
         Err(cause) => peer.log_guest(&cause),
     }
+
     peer.connected.send_replace(true);
     tracing::debug!(%node, boot_epoch = %facts.peer.boot_epoch, "connected to a peer");
-    let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
+    let shared = Arc::clone(shared);
+    let peer = Arc::clone(peer);
     tokio::spawn(async move {
         let cause = session::run(&shared, &connection, facts, drains, member).await;
         session_ended(&shared, &peer, serial, &cause).await;
@@ -219,6 +231,7 @@ async fn session_ended(shared: &Arc<Shared>, peer: &Arc<Peer>, serial: u64, caus
         let ours = state.link.as_ref().is_some_and(|link| link.serial == serial);
         if ours { state.link.take() } else { None }
     };
+
     if let Some(ended) = ended {
         shared.metrics.connected.dec();
         if ended.is_member() {
@@ -243,6 +256,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
     let mut logged = String::new();
     let mut targets: Vec<Arc<DialTarget>> = Vec::new();
     let stopped = shared.stopped();
+
     tokio::pin!(stopped);
     loop {
         targets = match &*route.borrow_and_update() {
@@ -250,6 +264,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
             Route::Wait => Vec::new(),
             Route::Gone => return,
         };
+
         let dialled = async {
             if targets.is_empty() {
                 return std::future::pending().await;
@@ -258,6 +273,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
             if connected.wait_for(|connected| !*connected).await.is_err() {
                 return None;
             }
+
             let wait = if logged.is_empty() { courtesy } else { courtesy.saturating_add(pause) };
             let met = tokio::time::timeout(wait, connected.wait_for(|connected| *connected)).await.is_ok();
             if met {
@@ -265,6 +281,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
             }
             Some(dial_and_use(&shared, &peer, &targets).await)
         };
+
         let outcome = tokio::select! {
             outcome = dialled => outcome,
             changed = route.changed() => match changed {
@@ -273,6 +290,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
             },
             () = &mut stopped => return,
         };
+
         let is_taken = matches!(&outcome, Some(Err(error)) if error.says_id_is_taken());
         shared.id_taken_at.send_if_modified(|at| if is_taken { at.insert(node) } else { at.remove(&node) });
         match outcome {
@@ -289,6 +307,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
                     let address = address.join(",");
                     tracing::warn!(%node, %address, %error, "cannot connect to a peer; retrying");
                 }
+
                 logged = text;
                 pause = pause.saturating_mul(2).min(longest);
             }

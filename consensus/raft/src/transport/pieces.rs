@@ -32,7 +32,9 @@ impl Pieces {
         if message.entries.iter().all(|entry| entry.data.len() < SHARED_BYTES_MIN) {
             return Ok(Bytes::from(message.write_to_bytes()?).into());
         }
-        let (entries, mut pieces) = (message.take_entries(), Vec::new());
+
+        let entries = message.take_entries();
+        let mut pieces = Vec::new();
         let mut fields = message.write_to_bytes()?;
         for mut entry in entries {
             begin_field(&mut fields, ENTRY_TAG, entry.compute_size().into());
@@ -43,6 +45,7 @@ impl Pieces {
                 pieces.extend([std::mem::take(&mut fields).into(), data]);
             }
         }
+
         pieces.extend((!fields.is_empty()).then(|| fields.into()));
         Ok(Self(pieces))
     }
@@ -71,6 +74,7 @@ fn begin_field(out: &mut Vec<u8>, tag: u8, mut length: u64) {
         out.put_u8(low | 0x80);
         length >>= 7;
     }
+
     let [low, ..] = length.to_le_bytes();
     out.put_u8(low);
 }
@@ -84,12 +88,14 @@ mod tests {
     #[test]
     fn large_entries_are_not_copied_and_protobuf_reads_the_same_message() {
         let entry = |(index, bytes)| {
-            let (data, context) = (vec![7; bytes].into(), Bytes::from_static(b"context"));
+            let data = vec![7; bytes].into();
+            let context = Bytes::from_static(b"context");
             Entry { index, term: 3, data, context, ..Entry::default() }
         };
         let entries: Vec<_> = (1..).zip([10, SHARED_BYTES_MIN, 0, 3 << 20, 200]).map(entry).collect();
         let message = Message { to: 2, commit: 9, entries: entries.clone().into(), ..Message::default() };
         let pieces = Pieces::of(message.clone()).unwrap();
+
         assert_eq!(Message::parse_from_carllerche_bytes(&pieces.joined()).unwrap(), message);
         assert_eq!(pieces.bytes(), message.write_to_bytes().unwrap().len());
         let places: Vec<_> = [&pieces.0[1], &pieces.0[3]].map(|piece| piece.as_ptr()).into();

@@ -64,6 +64,7 @@ impl Transport {
         let quic = tuning.quic();
         let mut server = tidelog_tls::server_config(&credentials, Protocol::Peer)?;
         server.transport_config(Arc::clone(&quic));
+
         let mut client = tidelog_tls::client_config(&credentials, Protocol::Peer)?;
         client.transport_config(quic);
         let failed = |source| TransportError::Listen { address: listen, source };
@@ -77,6 +78,7 @@ impl Transport {
         let mut endpoint =
             quinn::Endpoint::new_with_abstract_socket(endpoint_config, Some(server), socket, quinn_runtime)
                 .map_err(failed)?;
+
         drop(entered);
         endpoint.set_default_client_config(client);
         let seeds = peers.into_iter().filter(|(node, _)| *node != hello.node).collect();
@@ -105,6 +107,7 @@ impl Transport {
             echoes: Echoes::default(),
             stopping: watch::Sender::new(false),
         });
+
         pairing::know(&shared, directory);
         runtime.spawn(pairing::accept(Arc::clone(&shared)));
         Ok(Self { shared })

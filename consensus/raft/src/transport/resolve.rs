@@ -74,6 +74,7 @@ impl DialTarget {
             Address::Name(name, port) => (name, *port),
         };
         let mut known = self.name.lock().await;
+
         // If the caller stops waiting, the lookup stays here for the next attempt.
         let under_way = known.under_way.get_or_insert_with(|| resolver.lookup(name, port));
         let outcome = match timeout(limit, under_way).await {
@@ -83,6 +84,7 @@ impl DialTarget {
             }
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the resolver has not answered yet")),
         };
+
         match outcome {
             Ok(mut found) if !found.is_empty() => {
                 found.truncate(ADDRESSES_MAX);

@@ -29,6 +29,7 @@ pub(super) async fn run(
     tasks.spawn(lanes::send(Arc::clone(shared), connection.clone(), node, drains));
     tasks.spawn(lanes::receive(Arc::clone(shared), connection.clone(), node, Arc::clone(&member)));
     tasks.spawn(bulk::serve(Arc::clone(shared), connection.clone(), facts, member));
+
     let cause = tokio::select! {
         source = connection.closed() => TransportError::from_closed(Remote::Node(node), source),
         ended = tasks.join_next() => match ended {
@@ -40,6 +41,7 @@ pub(super) async fn run(
             TransportError::ProcessEnded { node, address: connection.remote_address() }
         }
     };
+
     if cause.is_violation() {
         shared.metrics.violations.inc();
         tracing::warn!(%node, error = %cause, "closing the connection to a peer that broke the protocol");

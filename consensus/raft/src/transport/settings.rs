@@ -118,6 +118,7 @@ impl TransportTuning {
             bytes(self.queue_bytes_max.saturating_mul(2).saturating_add(streams))
         };
         let mut quic = tidelog_tls::transport_config();
+
         quic.keep_alive_interval(Some(self.keep_alive))
             .max_idle_timeout(quinn::IdleTimeout::try_from(self.idle).ok())
             // Nodes are close to each other. With the library's default of 333 ms, losing the first

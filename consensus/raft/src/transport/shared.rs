@@ -95,6 +95,7 @@ impl Shared {
         if !peers.contains_key(&node) && peers.len() >= PEERS_MAX {
             return None;
         }
+
         let fetched_max = self.tuning.bulk_fetched_max;
         let peer = peers.entry(node).or_insert_with(|| Arc::new(Peer::new(node, fetched_max)));
         Some(Arc::clone(peer))
@@ -118,6 +119,7 @@ impl Shared {
         if known.is_some_and(|known| matches!(known.registration, KnownIncarnation::Removed(_))) {
             return Route::Wait;
         }
+
         let remembered = known.and_then(|known| known.address.as_ref());
         let configured = self.seeds.get(&node).filter(|address| Some(*address) != remembered);
         let addresses: Vec<_> = remembered.into_iter().chain(configured).cloned().collect();
@@ -127,7 +129,8 @@ impl Shared {
     /// The hello of this node.
     pub(super) fn introduction(&self, versions: (u16, u16)) -> HelloFrame {
         let directory = self.directory();
-        let (origin, named_at) = (directory.origin, directory.named_at);
+        let origin = directory.origin;
+        let named_at = directory.named_at;
         HelloFrame { versions, hello: self.hello, session: self.session, origin, named_at }
     }
 
@@ -222,6 +225,7 @@ impl Echoes {
         if state.waiting.len() >= UNDER_WAY_MAX {
             return None;
         }
+
         let (tell, told) = oneshot::channel();
         let number = state.next;
         state.next = state.next.wrapping_add(1);

@@ -226,13 +226,16 @@ async fn messages_arrive_in_order_on_each_lane() {
             zero.transport.send(NodeId(1), lane, GROUP, numbered(number).into()).unwrap();
         }
     }
-    let (mut control, mut append) = (0, 0);
+
+    let mut control = 0;
+    let mut append = 0;
     while (control, append) != (500, 500) {
         let (from, lane, bytes) = one.message().await;
         let expected = if lane == Lane::Control { &mut control } else { &mut append };
         assert_eq!((from, bytes), (NodeId(0), numbered(*expected)), "on {lane:?}");
         *expected += 1;
     }
+
     let metrics = (zero.transport.metrics(), one.transport.metrics());
     eventually_async("1000 frames were sent", async || metrics.0.frames_sent.get() == 1000).await;
     assert_eq!((metrics.0.connected.get(), metrics.1.frames_received.get()), (1, 1000));
@@ -254,6 +257,7 @@ async fn an_echo_comes_back_and_raft_never_sees_it() {
     let (zero, mut one) = pair(&authority).await;
     zero.transport.echo(NodeId(1), &[7; 1024], TIMEOUT).await.unwrap();
     one.transport.echo(NodeId(0), &[7; ECHO_BYTES_MAX], TIMEOUT).await.unwrap();
+
     let refused = zero.transport.echo(NodeId(1), &[7; ECHO_BYTES_MAX + 1], TIMEOUT).await;
     assert!(matches!(refused, Err(TransportError::TooLarge { .. })), "{refused:?}");
     let refused = zero.transport.echo(NodeId(5), &[7], TIMEOUT).await;
@@ -284,6 +288,7 @@ async fn two_nodes_that_dial_each_other_settle_on_one_connection() {
         let mut one = start(&authority, hello(1, 1), &addresses);
         reach(&zero, 1, &mut one, b"there").await;
         reach(&one, 0, &mut zero, b"back").await;
+
         // The other connection may end only now.
         let settled = || {
             (zero.transport.connected(), one.transport.connected()) == (vec![hello(1, 1)], vec![hello(0, 1)])
@@ -304,10 +309,12 @@ async fn a_restarted_peer_is_connected_again_with_its_new_boot_epoch() {
     one.transport.stop().await;
     drop(one);
     while !matches!(zero.next().await, Event::Down(NodeId(1), _)) {}
+
     // If the nodes had two connections, the second one may end later.
     let send = || zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::new().into());
     eventually_async("the peer is gone", async || send() == Err(Dropped::NotConnected)).await;
     eventually_async("the old socket is closed", async || UdpSocket::bind(addresses[1]).map(drop)).await;
+
     let mut one = start(&authority, hello(1, 2), &addresses);
     zero.up_with(2).await;
     reach(&zero, 1, &mut one, b"welcome back").await;
@@ -335,11 +342,13 @@ async fn the_connection_of_a_killed_process_is_reset_by_the_next_process() {
         drop(entered);
         one
     };
+
     zero.up_with(1).await;
     // From here on no task runs for the process, so dropping its state sends no goodbye.
     let killed = tokio::task::spawn_blocking(move || process.shutdown_timeout(TIMEOUT));
     killed.await.unwrap();
     drop(doomed);
+
     let socket = eventually_async("the old socket is closed", async || UdpSocket::bind(addresses[1])).await;
     let endpoint = tidelog_tls::endpoint_config(&credentials);
     let _next = quinn::Endpoint::new(endpoint, None, socket, Arc::new(quinn::TokioRuntime)).unwrap();

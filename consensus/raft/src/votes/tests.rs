@@ -41,6 +41,7 @@ fn the_newest_vote_of_each_group_is_there_after_a_power_cut() {
     votes.record(&[vote(1, 2, 3)]).unwrap();
     votes.record(&[vote(1, 3, 2), vote(7, 9, 2)]).unwrap();
     disk.crash(Crash::LoseUnsynced);
+
     let (_, found) = open(&disk);
     assert_eq!(found.damage, []);
     assert_eq!(found.votes.into_values().collect::<Vec<_>>(), [vote(0, 1, 1), vote(1, 3, 2), vote(7, 9, 2)]);
@@ -67,6 +68,7 @@ fn many_votes_of_one_group_in_one_record_keep_the_synced_slot() {
         votes.record(&[vote(0, 2, 1)]).unwrap();
         disk.inject(Fault::next(Operation::Sync, Failure::Io));
         assert!(votes.record(&[vote(0, 3, 1), vote(0, 4, 1), vote(0, 5, 1)]).is_err());
+
         disk.crash(Crash::PowerCut { seed });
         let (_, found) = open(&disk);
         assert_eq!(found.damage, []);
@@ -90,11 +92,13 @@ fn one_damaged_slot_is_harmless_two_are_reported() {
     let (mut votes, _) = open(&disk);
     votes.record(&[vote(0, 1, 1), vote(1, 1, 1)]).unwrap();
     votes.record(&[vote(0, 2, 2), vote(1, 2, 2)]).unwrap();
+
     let path = dir().join(VOTES_FILE);
     // The older slot of group 0; both slots of group 1.
     for byte in [24, 1024 + 24, 1536 + 24] {
         disk.flip_bit(&path, Position(byte), 3).unwrap();
     }
+
     let (_, found) = open(&disk);
     assert_eq!(found.votes.into_values().collect::<Vec<_>>(), [vote(0, 2, 2)]);
     assert_eq!(found.damage, [VoteDamage { path, position: Position(1024) }]);
@@ -121,6 +125,7 @@ fn no_crash_takes_back_a_recorded_vote() {
                     recorded.insert(vote.group, *vote);
                 }
             }
+
             disk.crash(Crash::PowerCut { seed });
             let (_, found) = open(&disk);
             assert_eq!(found.damage, [], "stop {stop}, seed {seed}");
@@ -128,6 +133,7 @@ fn no_crash_takes_back_a_recorded_vote() {
                 let known = recorded.get(group) == Some(vote) || tried.get(group) == Some(vote);
                 assert!(known, "stop {stop}, seed {seed}: {vote:?} was never recorded last");
             }
+
             for (group, vote) in &recorded {
                 let kept = found.votes.get(group);
                 assert!(kept >= Some(vote), "stop {stop}, seed {seed}: {vote:?} became {kept:?}");
@@ -175,10 +181,12 @@ fn a_vote_recorded_over_damage_within_a_long_file_is_there_after_a_power_cut() {
         let path = dir().join(VOTES_FILE);
         let file = disk.storage().open(&path, OpenMode::CreateNew).unwrap();
         file.prefill(Position::ZERO, 4096).unwrap();
+
         let (mut votes, _) = open(&disk);
         votes.record(&[vote(3, 4, 1)]).unwrap();
         drop(votes);
         file.write_at(Position(rotten), &[&[7; 100]]).unwrap();
+
         let (mut votes, _) = open(&disk);
         for term in 5..8 {
             votes.record(&[vote(3, term, 1)]).unwrap();
@@ -205,6 +213,7 @@ fn a_slot_that_lacks_its_zeros_counts_before_and_after_the_file_grows() {
     let newer = slot(2, 8).encode(Position(512));
     file.write_at(Position::ZERO, &[&older]).unwrap();
     file.write_at(Position(512), &[&newer[..41]]).unwrap();
+
     let (mut votes, before) = open(&disk);
     votes.record(&[vote(3, 4, 2)]).unwrap();
     disk.crash(Crash::LoseUnsynced);

@@ -98,6 +98,7 @@ impl Catalogue {
         if count(self.users.len()) >= USERS_MAX && !self.users.contains_key(&name) {
             return Err(Refusal::TooMuchAccess { what: "users".to_owned(), max: USERS_MAX });
         }
+
         Arc::make_mut(&mut self.users).insert(name, keys);
         Ok(())
     }
@@ -115,6 +116,7 @@ impl Catalogue {
         if self.revoked.contains_key(&id) {
             return Ok(());
         }
+
         // No revocation is ever dropped for another one: its certificate would work again.
         if count(self.revoked.len()) >= REVOCATIONS_MAX {
             return Err(Refusal::TooMuchAccess {
@@ -122,6 +124,7 @@ impl Catalogue {
                 max: REVOCATIONS_MAX,
             });
         }
+
         Arc::make_mut(&mut self.revoked).insert(id, revocation);
         Ok(())
     }
@@ -223,6 +226,7 @@ impl Catalogue {
                 }
             }
         }
+
         if let Some(tombstones) = &mut self.tombstones {
             tombstones.add(removed);
         }

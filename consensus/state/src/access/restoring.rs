@@ -129,12 +129,14 @@ impl Catalogue {
             );
             return Err(Refusal::InvalidAccess { problem });
         }
+
         match self.change_to_restore(item) {
             // A rule that a mirror has copied remains that mirror's.
             Some(AccessChange::Allow(rule)) => self.add_rule(rule)?,
             Some(change) => self.change_access(change).map(drop)?,
             None => {}
         }
+
         self.tombstones.get_or_insert_default();
         Ok(())
     }

@@ -90,6 +90,7 @@ impl Field for Outbox {
         if !is_audit_log(outbox.generation) {
             return Err(MalformedField { field, problem: "not the generation of an audit log" });
         }
+
         outbox.last = from.get("last")?;
         let mut before = 0;
         for change in from.list::<WaitingChange>(field, WAITING_CHANGES_MAX)? {

@@ -70,6 +70,7 @@ fn changes_wait_from_before_the_creation_until_they_are_written() {
     for _ in 0..2 {
         catalogue.apply(MetaCommand::ChangeAudit(AuditCommand::Written { last: 1 }));
     }
+
     let left: Vec<_> =
         catalogue.waiting_changes().map(|change| (change.sequence, change.address.as_deref())).collect();
     assert_eq!(left, [(2, Some("10.0.0.7"))]);
@@ -85,6 +86,7 @@ fn a_change_of_many_channels_names_each_of_them() {
         uuid: ChannelUuid(number),
         ..creation("a", 1)
     };
+
     catalogue.apply(MetaCommand::create((1..).zip(&names).map(new).collect()));
     let generations = (1..=200).map(Generation).collect();
     catalogue.apply(by("user:ann", MetaCommand::DeleteChannels(generations)));
@@ -178,6 +180,7 @@ fn a_flood_pushes_only_its_own_changes_out_of_the_list_of_events() {
     for ms in 1..=1_100 {
         catalogue.apply(by("user:shop", retain("orders", ms)));
     }
+
     let (events, _) = restarted(&catalogue).events(Some(0), 2);
     assert_eq!(events.iter().map(|event| event.number).collect::<Vec<_>>(), [1, 103]);
 }

@@ -38,6 +38,7 @@ impl Catalogue {
                 return Err(Refusal::UnknownGeneration { generation });
             }
         }
+
         match change {
             ChannelChange::Settings { set, reset } => {
                 check_settings(&set)?;
@@ -46,6 +47,7 @@ impl Catalogue {
                 if let Some(channel) = self.channels.get_mut(&generation) {
                     channel.settings.change(set, &reset);
                 }
+
                 self.forget_uses(limits);
                 if self.mode_of(generation) != mode {
                     self.revise_mode(generation, 0);
@@ -85,21 +87,25 @@ impl Catalogue {
 
     /// The groups of the additional partitions of `channel`.
     fn place_more(&self, channel: &Channel, asked: u32) -> Result<Vec<GroupId>, Refusal> {
-        let (generation, present) = (channel.generation, count(channel.groups.len()));
+        let generation = channel.generation;
+        let present = count(channel.groups.len());
         if asked < present {
             return Err(Refusal::FewerPartitions { asked, present });
         }
         if asked > PARTITIONS_PER_CHANNEL_MAX {
             return Err(Refusal::PartitionsOutOfRange { asked, max: PARTITIONS_PER_CHANNEL_MAX });
         }
+
         let more = asked.saturating_sub(present);
         self.check_total(more)?;
         let newer = self.next_generation.get().saturating_sub(generation.get());
         let is_old = usize::try_from(newer).map_or(true, |newer| newer > CLOSED_MAX);
+
         // A split may take the last log of the channel from its group.
         if is_old && channel.groups.iter().any(|group| self.planned_split(*group).is_some()) {
             return Err(Refusal::ChannelNotOpen { generation });
         }
+
         let may = |group: &GroupId| !is_old || channel.groups.contains(group);
         let mut groups = self.choose_groups(generation, more, self.replication(channel), may);
         if groups.is_empty() {

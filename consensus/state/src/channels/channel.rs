@@ -169,6 +169,7 @@ pub fn check_name(name: &str) -> Result<(), NameProblem> {
     if name == "." || name == ".." {
         return Err(NameProblem::Dots);
     }
+
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     if name.bytes().all(allowed) { Ok(()) } else { Err(NameProblem::Character) }
 }
@@ -201,6 +202,7 @@ mod tests {
         for good in ["a", "flights", "A.b_c-9", "...", &"x".repeat(249)] {
             assert_eq!(check_name(good), Ok(()), "{good}");
         }
+
         let bad = [
             ("", NameProblem::Empty),
             (".", NameProblem::Dots),
@@ -209,6 +211,7 @@ mod tests {
             ("ü", NameProblem::Character),
             ("a b", NameProblem::Character),
         ];
+
         for (name, problem) in bad {
             assert_eq!(check_name(name), Err(problem), "{name}");
         }

@@ -41,6 +41,7 @@ impl Catalogue {
         if self.names_audit_log(name) {
             return EffectiveSettings(all);
         }
+
         // The prefixes of a name are in order among themselves, so the longest one comes first.
         let up_to_name = self.defaults.range::<str, _>((Bound::Unbounded, Bound::Included(name))).rev();
         for (_, defaults) in up_to_name.filter(|(prefix, _)| name.starts_with(prefix.as_str())) {
@@ -82,6 +83,7 @@ impl Catalogue {
         if !self.defaults.contains_key(&prefix) && count(self.defaults.len()) >= DEFAULTS_MAX {
             return Err(Refusal::TooManyDefaults { max: DEFAULTS_MAX });
         }
+
         let limits = self.unused_limits(self.channels().filter(|channel| channel.name.starts_with(&prefix)));
         let defaults = Arc::make_mut(&mut self.defaults);
         let mut settings = defaults.remove(&prefix).unwrap_or_default();
@@ -89,6 +91,7 @@ impl Catalogue {
         if !settings.is_empty() {
             defaults.insert(prefix, settings);
         }
+
         self.forget_uses(limits);
         Ok(Outcome::Noted)
     }

@@ -236,6 +236,7 @@ impl Catalogue {
         if !is_audit_log(generation) {
             self.check_one_more(new.partitions)?;
         }
+
         check_settings(&settings)?;
         check_start(start, new.partitions)?;
         let last_epoch = match start {
@@ -244,6 +245,7 @@ impl Catalogue {
                 self.last_epoch(&new.name).max(LeaderEpoch(*epoch_base))
             }
         };
+
         let exhausted = Refusal::Exhausted { counter: "leader epochs of this name".to_owned() };
         // An epoch is base + term, and terms start at 1. So the last epoch of the previous
         // generation can be the base.
@@ -253,6 +255,7 @@ impl Catalogue {
         if groups.is_empty() {
             return Err(Refusal::TooManyPartitions { asked: new.partitions, max: 0 });
         }
+
         let (ends, chains) = self.begin_at(&new.name, start, new.partitions);
         self.insert(Channel {
             generation,
@@ -302,6 +305,7 @@ impl Catalogue {
         if asked == 0 || asked > REPLICAS_MAX {
             return Err(Refusal::ReplicasOutOfRange { asked, max: REPLICAS_MAX });
         }
+
         let active = count(self.members().filter(|(_, node)| node.state == NodeState::Active).count());
         let replication = Replication::fixed(asked);
         let needed = replication.number();
@@ -311,6 +315,7 @@ impl Catalogue {
         if seeded!(IgnoreReplicaCount) {
             return Ok(Replication::Auto);
         }
+
         self.ensure_groups(replication)?;
         Ok(replication)
     }
@@ -327,12 +332,16 @@ impl Catalogue {
         if let Some(generation) = self.uuids.get(&new.uuid) {
             return Err(Refusal::UuidTaken { generation: *generation });
         }
-        let (asked, max) = (new.partitions, PARTITIONS_PER_CHANNEL_MAX);
+
+        let asked = new.partitions;
+        let max = PARTITIONS_PER_CHANNEL_MAX;
         if asked == 0 || asked > max {
             return Err(Refusal::PartitionsOutOfRange { asked, max });
         }
-        let (asked, min, max) =
-            (new.segment_bytes, LogConfig::SEGMENT_BYTES_MIN, LogConfig::SEGMENT_BYTES_MAX);
+
+        let asked = new.segment_bytes;
+        let min = LogConfig::SEGMENT_BYTES_MIN;
+        let max = LogConfig::SEGMENT_BYTES_MAX;
         if !(min..=max).contains(&asked) {
             return Err(Refusal::SegmentBytesOutOfRange { asked, min, max });
         }
@@ -372,16 +381,19 @@ impl Catalogue {
         short.retain(|group| {
             self.channel_of(generation).is_none_or(|channel| !channel.groups.contains(group))
         });
+
         let of_kind = |group: &&GroupId| {
             let kind = self.groups.get(group).map(|placement| placement.replication);
             let is_lost = self.is_group_lost(**group) && !seeded!(PlaceOnLostGroup);
             kind == Some(replication) && !is_lost && !short.contains(*group) && may(group)
         };
         let mut kind: Vec<GroupId> = self.load.keys().filter(of_kind).copied().collect();
+
         // Release 0.1 has no drains, so its entries give the same result as before.
         if !kind.iter().all(|group| self.has_only_drained_voters(*group)) {
             kind.retain(|group| !self.has_only_drained_voters(*group));
         }
+
         let turn = usize::try_from(generation.get()).unwrap_or(0).checked_rem(kind.len()).unwrap_or(0);
         let (before, from) = kind.split_at_checked(turn).unwrap_or((&[], &kind));
         let mut load: Vec<(u32, GroupId)> = from
@@ -392,6 +404,7 @@ impl Catalogue {
         if self.spreads_channels() {
             return self.spread(generation, partitions, &load);
         }
+
         let mut groups = Vec::new();
         for _ in 0..partitions {
             // `min_by_key` returns the first minimum.
@@ -409,6 +422,7 @@ impl Catalogue {
             let logs = self.load.entry(*group).or_insert(0);
             *logs = logs.saturating_add(1);
         }
+
         for group in &channel.pending_reports {
             self.pending_reports.entry(*group).or_default().insert(channel.generation);
         }
@@ -467,6 +481,7 @@ impl Catalogue {
         if self.planned_split(group).is_some() {
             return Ok(Outcome::Noted);
         }
+
         for (generation, partitions) in opened {
             let Some(channel) = self.channels.get(generation) else { continue };
             let is_current = channel.partitions() == *partitions && channel.state != ChannelState::Deleting;
@@ -474,6 +489,7 @@ impl Catalogue {
                 self.move_on(*generation, ChannelEvent::LogsOpened);
             }
         }
+
         for ClosedLogs { generation, last_epoch, ends } in closed {
             if let Some(channel) = self.channels.get_mut(&generation)
                 && channel.state == ChannelState::Deleting
@@ -503,6 +519,7 @@ impl Catalogue {
         if !channel.pending_reports.remove(&group) {
             return false;
         }
+
         let last = channel.pending_reports.is_empty();
         if let Some(pending_reports) = self.pending_reports.get_mut(&group) {
             pending_reports.remove(&generation);
@@ -545,6 +562,7 @@ impl Catalogue {
                     *logs = logs.saturating_sub(1);
                 }
             }
+
             self.names.remove_mut(&channel.name);
             self.uuids.remove_mut(&channel.uuid);
             if !channel.ends.is_empty() {

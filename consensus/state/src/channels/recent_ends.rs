@@ -105,6 +105,7 @@ mod tests {
         for number in (0..=many).rev() {
             recent.insert(number, ends(number));
         }
+
         assert_eq!(recent.get(&many), None);
         assert_eq!(recent.get(&0), Some(&ends(0)));
         recent.insert(many - 1, ends(7));
@@ -119,6 +120,7 @@ mod tests {
         for key in [3_u64, 1, 2] {
             recent.insert(key, ends(key));
         }
+
         recent.remove(&1);
         let mut out = FieldWriter::new();
         out.put(&recent);

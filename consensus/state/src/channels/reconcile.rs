@@ -55,6 +55,7 @@ pub fn reconcile(
         if !leads && !leads_meta || catalogue.planned_split(group).is_some() {
             continue;
         }
+
         let mut wanted = Wanted::default();
         for channel in catalogue.pending_on(group) {
             wanted.see(group, catalogue, channel, progress);
@@ -101,14 +102,17 @@ impl Wanted {
         if progress.closed(group, channel.generation).is_some() {
             return;
         }
+
         let mut all_open = true;
         for log in channel.logs_on(group).filter(|log| !progress.is_open(group, *log)) {
             all_open = false;
             let begin = channel.ends.get(&log.partition).cloned().unwrap_or_default();
             let chain = channel.chains.get(&log.partition).copied().unwrap_or_default();
-            let (segment_bytes, epoch_base) = (catalogue.segment_bytes(channel), channel.epoch_base);
+            let segment_bytes = catalogue.segment_bytes(channel);
+            let epoch_base = channel.epoch_base;
             self.open.push(begin.weight(), OpenLog { log, segment_bytes, epoch_base, begin, chain });
         }
+
         // So the first append finds its key.
         let awaits_key = channel.state == ChannelState::Creating
             && catalogue.master_key().is_some()
@@ -129,8 +133,10 @@ impl Wanted {
     }
 
     fn into_commands(self, group: GroupId, leads: bool) -> impl Iterator<Item = (GroupId, Command)> {
-        let (logs, generations) = (self.open.items, self.close.items);
-        let (opened, closed) = (self.opened.items, self.closed.items);
+        let logs = self.open.items;
+        let generations = self.close.items;
+        let opened = self.opened.items;
+        let closed = self.closed.items;
         let open = (leads && !logs.is_empty()).then_some((group, Command::OpenLogs { logs }));
         let close = (leads && !generations.is_empty()).then_some((group, Command::CloseLogs { generations }));
         let report = (!opened.is_empty() || !closed.is_empty())

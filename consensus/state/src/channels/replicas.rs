@@ -77,10 +77,12 @@ impl Catalogue {
         if asked.is_multiple_of(2) || asked > REPLICAS_MAX {
             return Err(Refusal::ReplicasOutOfRange { asked, max: REPLICAS_MAX });
         }
+
         let nodes = count(self.zone_layout().nodes());
         if nodes < asked {
             return Err(Refusal::TooFewNodesForReplicas { asked, needed: asked, nodes });
         }
+
         let before = self.balance.replicas.clone();
         self.balance.replicas.insert(generation, asked);
         let splits: usize = (1..=REPLICAS_MAX).step_by(2).map(|copies| self.splits_for(copies)).sum();

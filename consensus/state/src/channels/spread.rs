@@ -47,10 +47,12 @@ impl Catalogue {
                 replicas.filter_map(|(_, replica)| bits.get(&replica.node)).fold(0, |all, bit| all | bit);
             Candidate { group, leader: self.chosen_leader(group), nodes, led: 0, stored: 0, own: 0, logs }
         };
+
         let mut candidates: Vec<Candidate> = groups.iter().map(candidate).collect();
         for group in self.channel_of(generation).into_iter().flat_map(|channel| &channel.groups) {
             count_partition(&mut candidates, *group);
         }
+
         let next = |_| {
             // `min_by_key` returns the first minimum.
             let group = candidates.iter().min_by_key(|one| (one.led, one.stored, one.own, one.logs))?.group;

@@ -174,6 +174,7 @@ impl Catalogue {
         if self.state_version() >= WITH_QUOTAS {
             out.map(&self.quotas, items(QUOTAS_MAX));
         }
+
         if self.state_version() >= WITH_SHARE_GROUPS {
             out.put(&self.share_groups);
         }
@@ -186,6 +187,7 @@ impl Catalogue {
         if self.state_version() >= WITH_SPLITS {
             out.put(&self.lineage);
         }
+
         if self.state_version() >= WITH_BALANCE {
             out.put(&self.balance);
         }
@@ -198,6 +200,7 @@ impl Catalogue {
         if self.state_version() >= WITH_KEYS {
             out.put(&self.keys);
         }
+
         if self.state_version() >= WITH_SETTINGS {
             out.put(&*self.cluster_settings);
         }
@@ -251,6 +254,7 @@ impl Catalogue {
         if !(STATE_VERSION..=WITH_SCHEDULE).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
+
         from.only("kind", [KIND_CATALOGUE, 0])?;
         let mut catalogue = Self::genesis(&[], &[]);
         catalogue.next_generation = from.get("next_generation")?;
@@ -263,13 +267,16 @@ impl Catalogue {
         catalogue.nodes = from.map("nodes", items(NODES_MAX))?;
         catalogue.groups = from.map("groups", items(GROUPS_MAX))?;
         catalogue.check_placement()?;
+
         let channels: Vec<Channel> = from.list("channels", items(ALL_CHANNELS_MAX))?;
         if !channels.is_sorted_by(|before, after| before.generation < after.generation) {
             return Err(MalformedField { field: "channels", problem: "not in ascending order" });
         }
+
         for channel in channels {
             catalogue.admit(channel)?;
         }
+
         for (generation, channel) in from.map("ended", ENDED_GENERATIONS_MAX)? {
             let may_be_minted = catalogue.was_minted(generation) || is_audit_log(generation);
             if !may_be_minted || catalogue.channels.contains_key(&generation) {
@@ -277,6 +284,7 @@ impl Catalogue {
             }
             catalogue.remember(generation, channel);
         }
+
         catalogue.ends = from.get("ends")?;
         catalogue.read_access(&mut from)?;
         catalogue.read_defaults(&mut from)?;
@@ -290,6 +298,7 @@ impl Catalogue {
         if version != catalogue.state_version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
+
         from.end()?;
         Ok(catalogue)
     }
@@ -308,6 +317,7 @@ impl Catalogue {
         if version >= WITH_ARCHIVES {
             self.archives = from.set("archives", items(NODES_MAX))?;
         }
+
         if version >= WITH_SPLITS {
             self.lineage = from.get("lineage")?;
         }
@@ -320,6 +330,7 @@ impl Catalogue {
         if version >= WITH_MIRRORS {
             self.mirrors = from.get("mirrors")?;
         }
+
         if version >= WITH_KEYS {
             self.keys = from.get("keys")?;
         }
@@ -332,6 +343,7 @@ impl Catalogue {
         if version >= WITH_SCHEDULE {
             self.scheduled_backups = from.get("scheduled_backups")?;
         }
+
         // The field that knows the generations of audit logs comes after the channels.
         if self.channels.keys().chain(self.ended.keys()).any(|generation| !self.was_minted(*generation)) {
             return Err(MalformedField {
@@ -350,10 +362,12 @@ impl Catalogue {
         if self.nodes.iter().any(is_other) {
             return Err(MalformedField { field: "record", problem: "of another node or data directory" });
         }
+
         let wrong = |problem| Err(MalformedField { field: "groups", problem });
         if !self.groups.contains_key(&GroupId::META) {
             return wrong("the meta group is not among them");
         }
+
         for (group, placement) in &self.groups {
             let members =
                 placement.replicas.keys().chain(placement.genesis.iter().map(|(replica, _)| replica));
@@ -364,6 +378,7 @@ impl Catalogue {
                 return wrong("a replica on an unknown node");
             }
         }
+
         self.load = self.data_groups().map(|group| (group, 0)).collect();
         Ok(())
     }
@@ -376,6 +391,7 @@ impl Catalogue {
         if !is_valid {
             return Err(MalformedField { field: "acls", problem: "a user or a rule that is not allowed" });
         }
+
         self.revoked = Arc::new(from.map("revoked", items(REVOCATIONS_MAX))?);
         if !self.revoked.values().all(Revocation::is_valid) {
             return Err(MalformedField { field: "revoked", problem: "a note that is not one line" });
@@ -417,6 +433,7 @@ impl Catalogue {
         if self.uuids.contains_key(&channel.uuid) {
             return wrong("two channels with the same UUID");
         }
+
         if channel.groups.is_empty() || channel.groups.iter().any(|group| !self.load.contains_key(group)) {
             return wrong("a log on an unknown group");
         }
@@ -429,6 +446,7 @@ impl Catalogue {
         if channel.pending_reports.is_empty() && channel.state != ChannelState::Active {
             return wrong("no missing report, but not active");
         }
+
         self.insert(channel);
         Ok(())
     }

@@ -69,7 +69,8 @@ impl Positions {
             let closed_ends = ends.iter().flat_map(|(&generation, ends)| {
                 ends.iter().map(move |(&partition, end)| (LogId { generation, partition }, end.offset))
             });
-            let (closed_ends, holds) = (closed_ends.collect(), coordinator.holds().clone());
+            let closed_ends = closed_ends.collect();
+            let holds = coordinator.holds().clone();
             Self { marks, consumers, closed_ends, in_logs, holds, has_transactions, queues }
         })
     }
@@ -88,7 +89,8 @@ impl Positions {
             let known = self.marks.entry(log).or_default();
             *known = Marks { cursors: std::mem::take(&mut known.cursors), ..marks };
         }
-        (self.closed_ends, self.in_logs) = (closed_ends, in_logs);
+        self.closed_ends = closed_ends;
+        self.in_logs = in_logs;
         self.holds.retain(|token| holds.contains(token));
         self.has_transactions |= has_transactions;
     }
@@ -157,9 +159,11 @@ impl DataState {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
         let version = self.version();
-        let (mut out, logs_max) = (FieldWriter::new(), items(LOGS_PER_GROUP_MAX));
+        let mut out = FieldWriter::new();
+        let logs_max = items(LOGS_PER_GROUP_MAX);
         out.put(&version).put(&[KIND_DATA, 0]);
         out.put(&self.closed).put(&self.ends).put(&self.consumers).map(&self.marks, logs_max);
+
         if version >= WITH_TRANSACTIONS {
             out.put(&self.transactions).map(&self.in_logs, logs_max);
             out.each(staged.into_iter(), ITEMS_MAX, |out, (name, group)| {
@@ -172,6 +176,7 @@ impl DataState {
         if version >= WITH_OWNERS {
             out.map(&self.producers, logs_max);
         }
+
         if version >= WITH_SPLITS {
             out.put(&self.splits);
         }
@@ -183,6 +188,7 @@ impl DataState {
                 out.put(&(*mirror != MirrorMarks::default()).then(|| mirror.clone()));
             }
         }
+
         for marks in self.marks.values().filter(|_| version >= WITH_ENCRYPTION) {
             out.put(&marks.key);
         }
@@ -203,9 +209,11 @@ impl DataState {
         if !self.splits.all().is_empty() {
             return WITH_SPLITS;
         }
+
         if !self.producers.is_empty() {
             return WITH_OWNERS;
         }
+
         let is_plain = self.transactions == TransactionState::default()
             && self.in_logs.is_empty()
             && self.consumers.groups().all(|(_, group)| group.staged.is_empty());
@@ -219,19 +227,26 @@ impl DataState {
     /// Decodes the bytes of [`DataState::encode`].
     pub(crate) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
-        let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
+        let version = from.get::<u16>("version")?;
+        let logs_max = items(LOGS_PER_GROUP_MAX);
         if !(STATE_VERSION..=WITH_ENCRYPTION).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
+
         from.only("kind", [KIND_DATA, 0])?;
-        let (closed, ends, consumers) = (from.get("closed")?, from.get("ends")?, from.get("consumers")?);
+        let closed = from.get("closed")?;
+        let ends = from.get("ends")?;
+        let consumers = from.get("consumers")?;
         let mut state =
             Self { closed, ends, consumers, marks: from.map("marks", logs_max)?, ..Self::default() };
+
         if version >= WITH_TRANSACTIONS {
-            (state.transactions, state.in_logs) = (from.get("transactions")?, from.map("in_logs", logs_max)?);
+            state.transactions = from.get("transactions")?;
+            state.in_logs = from.map("in_logs", logs_max)?;
             let mut before = None;
             for _ in 0..from.get::<u32>("staged")? {
-                let (name, staged): (String, _) = (from.get("staged")?, from.map("staged", offsets_max())?);
+                let name: String = from.get("staged")?;
+                let staged = from.map("staged", offsets_max())?;
                 if before.as_ref() >= Some(&name)
                     || staged.is_empty()
                     || !state.consumers.restore_staged(&name, staged)
@@ -242,6 +257,7 @@ impl DataState {
                 before = Some(name);
             }
         }
+
         if version >= WITH_QUEUES {
             state.queues = from.get("queues")?;
         }
@@ -254,6 +270,7 @@ impl DataState {
         if version >= WITH_KEYS {
             state.keys = from.get("keys")?;
         }
+
         for marks in state.marks.values_mut().filter(|_| version >= WITH_MIRRORS) {
             let mirror: Option<MirrorMarks> = from.get("mirror")?;
             if mirror == Some(MirrorMarks::default()) {
@@ -261,9 +278,11 @@ impl DataState {
             }
             marks.mirror = mirror.unwrap_or_default();
         }
+
         for marks in state.marks.values_mut().filter(|_| version >= WITH_ENCRYPTION) {
             marks.key = from.get("key")?;
         }
+
         if version != state.version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
@@ -303,7 +322,9 @@ mod tests {
             active: Vec::new(),
             claims_expired: 8,
         });
-        let (offset, leader_epoch) = (Offset(77), LeaderEpoch(3));
+
+        let offset = Offset(77);
+        let leader_epoch = LeaderEpoch(3);
         let offset = ConsumerOffset { offset: offset.into(), leader_epoch, metadata: "note".to_owned() };
         let name = "billing".to_owned();
         consumers.apply(ConsumerCommand::Commit {
@@ -312,6 +333,7 @@ mod tests {
             set: vec![(LOG, offset)],
             remove: Vec::new(),
         });
+
         let members = vec![("a".to_owned(), Some(Opaque("member".into())))];
         let change = MembershipChange { epoch: 2, state: Opaque("state".into()), is_complete: true, members };
         consumers.apply(ConsumerCommand::SetMembers { name: "billing".to_owned(), claim: 9, change });
@@ -353,6 +375,7 @@ mod tests {
             }
             assert!(DataState::decode(&bytes).is_err(), "byte {at}");
         }
+
         assert!(DataState::decode(&[golden.as_slice(), &[0]].concat()).is_err());
         assert!(DataState::decode(golden.split_last().map_or(&[], |(_, rest)| rest)).is_err());
     }

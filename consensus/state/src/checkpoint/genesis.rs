@@ -77,10 +77,12 @@ mod tests {
     /// permanently.
     #[test]
     fn a_new_cluster_begins_by_the_same_rules_on_every_release() {
-        let (data, nodes) = ([GroupId(1)], [NodeId(0), NodeId(1)]);
+        let data = [GroupId(1)];
+        let nodes = [NodeId(0), NodeId(1)];
         for group in [GroupId::META, GroupId(1)] {
             assert_eq!(genesis_checkpoint(group, &nodes, &data).apply_version, 1, "it never changes");
         }
+
         let catalogue = Catalogue::genesis(&data, &nodes);
         assert!(catalogue.groups().all(|(_, placement)| placement.genesis_version == 1), "it never changes");
     }

@@ -37,17 +37,21 @@ pub fn follow_transactions<E: From<ApplyError> + From<LogError>>(
     from: &BTreeMap<LogId, Offset>,
 ) -> Result<(), E> {
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
-    let (mut unknown, mut gaps) = (BTreeMap::new(), Vec::new());
+    let mut unknown = BTreeMap::new();
+    let mut gaps = Vec::new();
     let is_own =
         |log: &LogId| state.marks.get(log).is_none_or(|marks| marks.mirror.mode != LogMode::Mirrored);
+
     for log in checkpoint.logs.iter().filter(|log| !log.closed) {
         let Some(&from) = from.get(&log.log).filter(|from| **from < log.state.end) else { continue };
         let known = state.in_logs.entry(log.log).or_default();
         let mut found = Gaps::default();
         engine.follow_transactions(log.log, from..log.state.end, known, |gap| found.add(gap, from))?;
         gaps.extend(found.ranges.into_iter().map(|gap| (log.log, gap)));
+
         for (&id, open) in known.open().iter().filter(|(_, open)| open.first >= from && is_own(&log.log)) {
-            let (producer, opened) = (ProducerEpoch { id, epoch: open.epoch }, log.state.append_time);
+            let producer = ProducerEpoch { id, epoch: open.epoch };
+            let opened = log.state.append_time;
             let coordinator = GroupId::META;
             unknown.insert(
                 id,
@@ -55,6 +59,7 @@ pub fn follow_transactions<E: From<ApplyError> + From<LogError>>(
             );
         }
     }
+
     state.in_logs.retain(|_, known| *known != LogTransactions::default());
     let mut logs_of: BTreeMap<ProducerId, BTreeSet<LogId>> = BTreeMap::new();
     for (log, known) in state.in_logs.iter().filter(|(log, _)| is_own(log)) {
@@ -62,9 +67,11 @@ pub fn follow_transactions<E: From<ApplyError> + From<LogError>>(
             logs_of.entry(*producer).or_default().insert(*log);
         }
     }
+
     for (producer, transaction) in unknown {
         state.transactions.participant.replace(transaction, logs_of.remove(&producer).unwrap_or_default());
     }
+
     for (log, gap) in gaps.into_iter().filter(|_| checkpoint.apply_version >= MIRRORS_VERSION) {
         state.marks.entry(log).or_default().mirror.gaps.add(gap, Offset::ZERO);
     }
@@ -85,6 +92,7 @@ pub fn follow_producers<E: From<ApplyError> + From<LogError>>(
     if checkpoint.apply_version < OWNERS_VERSION {
         return Ok(());
     }
+
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
     for log in checkpoint.logs.iter().filter(|log| !log.closed && !log.producers.is_empty()) {
         let Some(&from) = from.get(&log.log).filter(|from| **from < log.state.end) else { continue };
@@ -96,6 +104,7 @@ pub fn follow_producers<E: From<ApplyError> + From<LogError>>(
         })?;
         owned.catch_up(&log.producers);
     }
+
     state.producers.retain(|_, owned| !owned.is_empty());
     checkpoint.state = state.encode().into();
     Ok(())
@@ -134,7 +143,8 @@ pub fn relies_on_lost_state(
 
 /// `None` for the meta group.
 fn data_state(checkpoint: &Checkpoint) -> Result<Option<DataState>, ApplyError> {
-    let (group, applied) = (checkpoint.group, checkpoint.applied);
+    let group = checkpoint.group;
+    let applied = checkpoint.applied;
     let state = (group != GroupId::META).then(|| DataState::decode(&checkpoint.state));
     state.transpose().map_err(|what| ApplyError::BadState { group, applied, what })
 }

@@ -50,15 +50,18 @@ impl Uncovered {
         commands: impl Iterator<Item = (EntryId, Command)>,
     ) -> Result<(), MalformedField> {
         let state = state.map(DataState::decode).transpose()?.unwrap_or_default();
-        let (mut open, mut has_staged) = (BTreeMap::new(), false);
+        let mut open = BTreeMap::new();
+        let mut has_staged = false;
         for (producer, part) in state.transactions.participant.parts() {
             has_staged |= !part.consumers.is_empty();
-            let (epoch, number) = (part.transaction.producer.epoch, part.transaction.number);
+            let epoch = part.transaction.producer.epoch;
+            let number = part.transaction.number;
             open.insert(
                 *producer,
                 Open { epoch, number, logs: part.logs.keys().copied().collect(), is_ended: false },
             );
         }
+
         let mut moved: BTreeSet<LogId> =
             state.splits.all().iter().flat_map(|split| &split.plan.logs).copied().collect();
         let parts =
@@ -67,6 +70,7 @@ impl Uncovered {
             if let Command::Split(plan) = &command {
                 moved.extend(&plan.logs);
             }
+
             self.moves_readers |= moves_readers(&command) || has_staged && command.is_of_transactions();
             if let Command::Mirror { log, batches, .. } = &command {
                 let mut rest = batches.clone();
@@ -76,6 +80,7 @@ impl Uncovered {
                 let last = last.max(self.last_copied.get(log).copied()).filter(|_| !moved.contains(log));
                 self.last_copied.extend(last.map(|last| (*log, last)));
             }
+
             let appended = command.batch().map(|(log, _)| log);
             let logs = appended.into_iter().chain(committed_logs(&mut open, &command));
             self.last_frames.extend(logs.filter(|log| !moved.contains(log)).map(|log| (log, at)));
@@ -102,7 +107,8 @@ const fn moves_readers(command: &Command) -> bool {
 fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: &Command) -> BTreeSet<LogId> {
     match *command {
         Command::AppendInTransaction { log, ref permit, .. } => {
-            let (producer, number) = (permit.transaction.producer.id, permit.transaction.number);
+            let producer = permit.transaction.producer.id;
+            let number = permit.transaction.number;
             if open.get(&producer).is_none_or(|known| known.number < number) {
                 let epoch = permit.transaction.producer.epoch;
                 open.insert(producer, Open { epoch, number, logs: BTreeSet::new(), is_ended: false });
@@ -165,12 +171,16 @@ mod tests {
     /// Regression: a power cut took the control batch of a commit, and an import omitted its records as unfinished.
     #[test]
     fn a_commit_counts_as_a_frame_in_each_log_of_its_transaction_and_in_no_other() {
-        let (id, producer, rule, time) = ("id-7".to_owned(), run(7, 0), EndRule::ByEpoch, TIME);
+        let id = "id-7".to_owned();
+        let producer = run(7, 0);
+        let rule = EndRule::ByEpoch;
+        let time = TIME;
         let end =
             TransactionCommand::End { id: id.clone(), producer, end: Committed, rule, spare: None, time };
         let join = TransactionCommand::Join { id, producer, joined: Joined::default(), time };
         let [end, join] = [end, join].map(Command::Transactions);
         let finish = |number, end| finish(&permit(7, number), end);
+
         for (commands, expected) in [
             (vec![finish(10, Committed), finish(10, Committed)], vec![(1, 100)]),
             (vec![finish(9, Committed), finish(10, Aborted)], vec![]),

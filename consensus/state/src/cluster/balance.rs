@@ -90,7 +90,8 @@ impl Catalogue {
     /// The voter of `group` that is to leave once its successor votes.
     #[must_use]
     pub fn moving_replica(&self, group: GroupId) -> Option<ReplicaId> {
-        let (replica, placement) = (*self.balance.moving.get(&group)?, self.group(group)?);
+        let replica = *self.balance.moving.get(&group)?;
+        let placement = self.group(group)?;
         (placement.voters().is_multiple_of(2) && placement.is_voter(replica)).then_some(replica)
     }
 
@@ -171,6 +172,7 @@ impl Catalogue {
         if !may_move {
             return Err(Refusal::StalePlan { group });
         }
+
         let placed = self.place_replica(group, to, Want::Voter)?;
         self.balance.moving.insert(group, replica);
         Ok(placed)

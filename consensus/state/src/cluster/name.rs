@@ -36,6 +36,7 @@ mod tests {
             catalogue.apply(MetaCommand::NameCluster { name: name.parse().unwrap(), only_first });
             assert_eq!(catalogue.cluster_name().unwrap().to_string(), expected);
         }
+
         let mut bytes = catalogue.encode();
         assert!(bytes.starts_with(&[8, 0]) && bytes.ends_with(b"\x01\x04\0prod"));
         assert_eq!(Catalogue::decode(&bytes).unwrap(), catalogue);

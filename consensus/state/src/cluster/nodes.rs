@@ -44,12 +44,14 @@ impl Catalogue {
             if let Some(known) = catalogue.nodes.get_mut(node) {
                 known.incarnation = *incarnation;
             }
+
             let replicas =
                 catalogue.groups.values_mut().flat_map(|placement| placement.replicas.values_mut());
             for replica in replicas.filter(|replica| replica.node == *node) {
                 replica.incarnation = *incarnation;
             }
         }
+
         for (name, keys) in users {
             catalogue.change_access(AccessChange::SetUser { name: name.clone(), keys: keys.clone() })?;
         }
@@ -100,8 +102,10 @@ impl Catalogue {
     /// Registers a node. The record replaces one of an earlier start with the same data directory.
     /// The first record of a genesis node binds its replicas to its incarnation.
     pub(crate) fn register(&mut self, record: NodeRecord) -> Result<Outcome, Refusal> {
-        let (node, found) = (record.node, record.incarnation);
+        let node = record.node;
+        let found = record.incarnation;
         self.refuse_retired(&record)?;
+
         let known = self.nodes.get_mut(&node).ok_or(Refusal::UnknownNode { node })?;
         if known.state == NodeState::Removed {
             return Err(Refusal::NodeState { node, state: known.state });
@@ -109,6 +113,7 @@ impl Catalogue {
         if known.incarnation != found && known.incarnation != UNBOUND {
             return Err(Refusal::OtherIncarnation { node, found, known: known.incarnation });
         }
+
         // One start is one process. Another process that reports the same start runs on a copy of
         // the directory.
         let newer = |known: &&NodeRecord| {
@@ -118,6 +123,7 @@ impl Catalogue {
         if let Some(newer) = known.record.as_ref().filter(newer) {
             return Err(Refusal::StaleNode { node, found: record.boot_epoch, known: newer.boot_epoch });
         }
+
         let binds = known.incarnation == UNBOUND;
         // Only now, because an old copy of a directory must learn that it is one, whatever its zone.
         let declares = known.record.is_none() && self.zones.is_empty();
@@ -125,6 +131,7 @@ impl Catalogue {
         if declares {
             self.zones.clone_from(&record.zones);
         }
+
         known.incarnation = found;
         known.record = Some(record);
         self.bind_origin(found);
@@ -139,7 +146,8 @@ impl Catalogue {
     }
 
     fn refuse_retired(&self, record: &NodeRecord) -> Result<(), Refusal> {
-        let (node, incarnation) = (record.node, record.incarnation);
+        let node = record.node;
+        let incarnation = record.incarnation;
         if self.is_retired(incarnation) || incarnation == UNBOUND {
             return Err(Refusal::IncarnationRetired { node, incarnation });
         }
@@ -150,7 +158,8 @@ impl Catalogue {
     /// only the record changes.
     pub(crate) fn join(&mut self, record: NodeRecord) -> Result<Outcome, Refusal> {
         self.refuse_retired(&record)?;
-        let (node, incarnation) = (record.node, record.incarnation);
+        let node = record.node;
+        let incarnation = record.incarnation;
         let known = self.nodes.get(&node).map(|known| (known.incarnation, known.state));
         if let Some((before, state)) = known
             && before == incarnation
@@ -158,10 +167,12 @@ impl Catalogue {
         {
             return self.register(record);
         }
+
         check_zone(&record, &self.zones)?;
         if known.is_none() && count(self.nodes.len()) >= NODES_MAX {
             return Err(Refusal::TooManyNodes { max: NODES_MAX });
         }
+
         let here = |(_, known): &(NodeId, &Node)| known.state != NodeState::Removed;
         let comes = known.is_none_or(|(_, state)| state == NodeState::Removed);
         if comes && count(self.members().filter(here).count()) >= NODES_AT_A_TIME_MAX {
@@ -170,11 +181,13 @@ impl Catalogue {
         if count(self.retired.len()) >= INCARNATIONS_RETIRED_MAX {
             return Err(Refusal::Exhausted { counter: "retired data directories".to_owned() });
         }
+
         let state = known.map_or(NodeState::Removed, |(_, state)| state);
         let state = state.after(NodeEvent::Joined).ok_or(Refusal::NodeState { node, state })?;
         if let Some((before, _)) = known.filter(|(before, _)| *before != UNBOUND) {
             self.retired.insert(before);
         }
+
         self.bind_origin(incarnation);
         self.nodes.insert(node, Node { state, incarnation, record: Some(record) });
         self.replace_replicas(node, incarnation, state)?;
@@ -202,6 +215,7 @@ impl Catalogue {
                 placement.abandon();
                 continue;
             }
+
             let mut want = (*group == GroupId::META).then_some(Want::Learner);
             for replica in placement.replicas.values_mut().filter(|replica| replica.node == node) {
                 if replica.want != Want::Gone {
@@ -211,9 +225,11 @@ impl Catalogue {
             }
             wanted.extend(want.map(|want| (*group, want)));
         }
+
         if state == NodeState::Draining {
             return Ok(());
         }
+
         for (group, want) in wanted {
             let id = self.mint_replica()?;
             if let Some(placement) = self.groups.get_mut(&group) {
@@ -267,6 +283,7 @@ impl Catalogue {
         if self.node_state(node) == Some(NodeState::Draining) && replica.is_none() {
             return Err(Refusal::NodeLeaves { node });
         }
+
         let reported = meta.and_then(|placement| placement.reported.as_ref());
         let is_member = replica.zip(reported).is_some_and(|(replica, reported)| reported.names(replica));
         self.move_node(node, NodeEvent::KeepAsked)?;
@@ -281,6 +298,7 @@ impl Catalogue {
         if count(self.retired.len()) >= INCARNATIONS_RETIRED_MAX {
             return Err(Refusal::Exhausted { counter: "retired data directories".to_owned() });
         }
+
         let outcome = self.move_node(node, NodeEvent::Forgotten)?;
         self.balance.settings.without_leaders.remove(&node);
         if let Some(known) = self.nodes.get_mut(&node) {

@@ -49,6 +49,7 @@ impl Catalogue {
         if let MetaCommand::ReportSplit { split, .. } = report {
             return self.group(split.plan.child).is_none();
         }
+
         let MetaCommand::ReportLogs { group, .. } = report else { return true };
         self.pending_reports.contains_key(group)
     }
@@ -164,6 +165,7 @@ impl Catalogue {
         if group != self.next_group {
             return Err(Refusal::GroupOutOfTurn { asked: group, next: self.next_group });
         }
+
         let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
         let replication = match replication {
             Replication::Auto => Replication::Auto,
@@ -182,6 +184,7 @@ impl Catalogue {
         if self.groups_left() == 0 {
             return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
         }
+
         let group = self.next_group;
         let next = crate::machine::catalogue::next_id(group.get(), "group ids")?;
         let count = nodes.len();
@@ -197,6 +200,7 @@ impl Catalogue {
             replicas: BTreeMap::new(),
             reported: None,
         };
+
         for (turn, (node, incarnation)) in on.into_iter().enumerate() {
             let id = self.mint_replica()?;
             let want = if turn < voters { Want::Voter } else { Want::Learner };
@@ -205,6 +209,7 @@ impl Catalogue {
             }
             placement.replicas.insert(id, Replica { node, incarnation, want });
         }
+
         self.next_group = GroupId(next);
         self.groups.insert(group, placement);
         self.load.insert(group, 0);
@@ -220,22 +225,27 @@ impl Catalogue {
         if of_kind.into_iter().any(|(group, _)| !self.is_group_lost(*group) && !short.contains(group)) {
             return Ok(());
         }
+
         let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
         for (node, _) in self.members().filter(|(_, node)| node.state == NodeState::Active) {
             load.insert(node, self.replicas_of(node).count());
         }
+
         if count(load.len()) < copies {
             return Err(Refusal::TooFewNodes { nodes: count(load.len()), needed: copies });
         }
+
         for made in 0..load.len() {
             let mut by_load: Vec<(usize, NodeId)> =
                 load.iter().map(|(node, count)| (*count, *node)).collect();
             by_load.sort_unstable();
+
             let least = self.zone_layout().choose(by_load.into_iter().map(|(_, node)| node), items(copies));
             let nodes: BTreeSet<NodeId> = least.into_iter().collect();
             for node in &nodes {
                 load.entry(*node).and_modify(|count| *count = count.saturating_add(1));
             }
+
             match self.begin_group(replication, nodes) {
                 Ok(_) => {}
                 Err(_) if made > 0 => return Ok(()),
@@ -278,6 +288,7 @@ impl Catalogue {
         if let Some(replica) = present.filter(|id| want != Want::Voter && placement.is_last_voter(*id)) {
             return Err(Refusal::LastVoter { group, replica });
         }
+
         let id = match present {
             Some(id) => id,
             None if want == Want::Gone => return Ok(Outcome::Noted),
@@ -294,12 +305,14 @@ impl Catalogue {
         if placement.is_last_voter(replica) {
             return Err(Refusal::LastVoter { group, replica });
         }
+
         // The node's drain may have been cancelled after the proposal.
         let node =
             placement.replicas.get(&replica).map(|known| known.node).filter(|_| group == GroupId::META);
         if let Some(node) = node.filter(|node| self.nodes.get(node).is_some_and(Node::takes_part)) {
             return Err(Refusal::NodeState { node, state: NodeState::Active });
         }
+
         // A missing replica has left already.
         if let Some(known) = placement.replicas.get_mut(&replica) {
             known.want = Want::Gone;
@@ -317,10 +330,12 @@ impl Catalogue {
         if replica.want == Want::Gone {
             return Ok(Outcome::Noted);
         }
+
         // Any other voter has the data for the new replica, even if it is to leave the group later.
         if self.only_voter(group) == Some(lost) {
             return Err(Refusal::LastVoter { group, replica: lost });
         }
+
         let id = self.mint_replica()?;
         if let Some(placement) = self.groups.get_mut(&group) {
             let forgotten = Replica { want: Want::Gone, incarnation: LOST_STATE, ..replica };
@@ -345,6 +360,7 @@ impl Catalogue {
         if placement.reported.as_ref().is_some_and(|known| known.index > index) {
             return Ok(Outcome::Noted);
         }
+
         let [voters, outgoing, learners] = members.map(|members| {
             let once: BTreeSet<ReplicaId> = members.into_iter().collect();
             once.into_iter().collect()
@@ -354,6 +370,7 @@ impl Catalogue {
         placement
             .replicas
             .retain(|id, replica| replica.want != Want::Gone || reported.names(*id) || may_vote_in_child);
+
         if group == GroupId::META {
             let admitted: Vec<NodeId> = placement
                 .wanted()

@@ -31,13 +31,17 @@ impl Catalogue {
             if known.incarnation != UNBOUND && may_retire {
                 self.retired.insert(known.incarnation);
             }
-            (known.state, known.record) = (NodeState::Removed, None);
+            known.state = NodeState::Removed;
+            known.record = None;
         }
+
         for replica in self.groups.values_mut().flat_map(|placement| placement.replicas.values_mut()) {
             if lost.contains(&replica.node) {
-                (replica.want, replica.incarnation) = (Want::Gone, LOST_STATE);
+                replica.want = Want::Gone;
+                replica.incarnation = LOST_STATE;
             }
         }
+
         for placement in self.groups.values_mut() {
             if placement.replicas.values().all(|replica| lost.contains(&replica.node)) {
                 placement.abandon();
@@ -66,12 +70,14 @@ impl Catalogue {
         self.next_producer = ProducerId(self.next_producer.get().saturating_add(JUMP.into()));
         self.next_group = GroupId(jumped(self.next_group.get()));
         self.audit.iter_mut().for_each(|outbox| outbox.skip(JUMP.into()));
+
         let mut next = jumped(self.next_replica.get());
         let mut replicas = BTreeMap::new();
         let died: BTreeSet<GroupId> =
             self.groups.keys().copied().filter(|group| self.is_group_lost(*group)).collect();
         let children: Vec<GroupId> =
             self.data_groups().filter(|group| self.parent(*group).is_some()).collect();
+
         for (group, placement) in &mut self.groups {
             // The leader of a group reports its members again, unless the group is lost.
             placement.reported = placement.reported.take().filter(|_| died.contains(group));
@@ -86,6 +92,7 @@ impl Catalogue {
                 replicas.insert(*group, id);
             }
         }
+
         self.next_replica = ReplicaId(next);
         self.recover_mirrors();
         replicas
@@ -135,9 +142,11 @@ impl Catalogue {
             if lacking.is_empty() {
                 continue;
             }
+
             for group in &lacking {
                 self.pending_reports.entry(*group).or_default().insert(channel.generation);
             }
+
             let mut channel = Channel { state: ChannelState::Creating, ..channel.clone() };
             channel.pending_reports.extend(lacking);
             self.channels.insert_mut(channel.generation, channel);
@@ -158,11 +167,15 @@ mod tests {
     /// ready, and no node could be replaced.
     #[test]
     fn a_lost_group_does_not_block_others() {
-        let (here, there, ours, theirs) = (NodeId(0), NodeId(1), GroupId(1), GroupId(2));
+        let here = NodeId(0);
+        let there = NodeId(1);
+        let ours = GroupId(1);
+        let theirs = GroupId(2);
         let mut catalogue = Catalogue::genesis(&[ours, theirs], &[here, there]);
         if let Some(placement) = catalogue.groups.get_mut(&theirs) {
             placement.replicas.retain(|_, replica| replica.node == there);
         }
+
         catalogue.remove_lost_nodes(&BTreeSet::from([there]));
         assert_eq!(catalogue.node_state(there), Some(NodeState::Removed));
         assert!(catalogue.is_group_lost(theirs) && !catalogue.is_group_lost(ours));
@@ -174,7 +187,10 @@ mod tests {
     /// Past bug: the disks with all groups of the bootstrap were lost. No consumer group had a coordinator any more.
     #[test]
     fn consumer_groups_continue_in_a_later_group() {
-        let (here, there, first, later) = (NodeId(0), NodeId(1), GroupId(1), GroupId(2));
+        let here = NodeId(0);
+        let there = NodeId(1);
+        let first = GroupId(1);
+        let later = GroupId(2);
         let mut catalogue = Catalogue::genesis(&[first, later], &[here, there]);
         catalogue.groups.get_mut(&first).unwrap().replicas.retain(|_, replica| replica.node == there);
         catalogue.groups.get_mut(&later).unwrap().genesis.retain(|(_, node)| *node == here);
@@ -188,11 +204,16 @@ mod tests {
     /// left.
     #[test]
     fn replicas_from_before_a_recovery_do_not_count_as_removed() {
-        let (here, there, ours, theirs) = (NodeId(0), NodeId(1), GroupId(1), GroupId(2));
+        let here = NodeId(0);
+        let there = NodeId(1);
+        let ours = GroupId(1);
+        let theirs = GroupId(2);
         let mut catalogue = Catalogue::genesis(&[ours, theirs], &[here, there]);
-        let (placed, unknown) = (catalogue.group(theirs).cloned(), ReplicaId(3));
+        let placed = catalogue.group(theirs).cloned();
+        let unknown = ReplicaId(3);
         assert!(!catalogue.has_left(theirs, unknown), "the id is not assigned yet");
         assert!(!catalogue.has_left(GroupId(9), ReplicaId(1)), "a later split may have made that group");
+
         let replicas =
             catalogue.recover_on(here, Incarnation(1), None, &BTreeMap::from([(ours, BTreeSet::new())]));
         assert_eq!(replicas.keys().copied().collect::<Vec<_>>(), [ours]);
@@ -200,12 +221,15 @@ mod tests {
         for group in [ours, theirs, GroupId(9)] {
             assert!(!catalogue.has_left(group, unknown), "a lost entry may have assigned it");
         }
+
         let mut report = |group, voters| {
-            let (outgoing, learners) = (Vec::new(), Vec::new());
+            let outgoing = Vec::new();
+            let learners = Vec::new();
             let index = RaftIndex(5);
             catalogue.apply(MetaCommand::ReportMembers { group, index, voters, outgoing, learners });
             catalogue.has_left(group, unknown)
         };
+
         assert!(!report(theirs, vec![unknown]));
         assert!(report(ours, replicas.values().copied().collect()));
         let next = catalogue.next_replica;
@@ -216,7 +240,9 @@ mod tests {
     /// A replica that has lost state must not run again because a report of it was late.
     #[test]
     fn only_the_report_of_a_recovery_cancels_a_replacement() {
-        let (here, group, lost) = (NodeId(0), GroupId(1), ReplicaId(1));
+        let here = NodeId(0);
+        let group = GroupId(1);
+        let lost = ReplicaId(1);
         let wanted_after = |index| {
             let mut catalogue = Catalogue::genesis(&[group], &[here]);
             catalogue.replace_lost_replica(group, here);
@@ -232,11 +258,14 @@ mod tests {
     /// that log.
     #[test]
     fn a_channel_in_creation_waits_for_logs_that_a_group_has_lost() {
-        let (here, groups) = (NodeId(0), [GroupId(1), GroupId(2)]);
+        let here = NodeId(0);
+        let groups = [GroupId(1), GroupId(2)];
         let mut catalogue = Catalogue::genesis(&groups, &[here]);
-        let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+        let name = "orders".to_owned();
+        let uuid = ChannelUuid(1);
         let new = NewChannel { name, uuid, partitions: 2, replicas: None, segment_bytes: 1 << 20 };
         catalogue.apply(MetaCommand::create(vec![new]));
+
         let opened = vec![(Generation(1), 2)];
         catalogue.apply(MetaCommand::ReportLogs { group: GroupId(1), opened, closed: Vec::new() });
         assert_eq!(catalogue.groups_pending(), [GroupId(2)].into());

@@ -82,11 +82,13 @@ impl SharedSection {
         for nodes in [&mut self.givers, &mut self.others] {
             nodes.retain(|node| *node != member && members.contains(node));
         }
+
         if *values == self.values {
             self.givers.insert(member);
         } else if !values.is_empty() {
             self.others.insert(member);
         }
+
         let is_withdrawn = was_giver && self.givers.is_empty();
         was_used && !is_withdrawn && !members.is_subset(&self.others)
     }
@@ -174,6 +176,7 @@ impl ClusterSettings {
         if self.trial != Some(token) {
             return Err(Refusal::StaleSettings);
         }
+
         self.previous = Some(std::mem::replace(&mut self.set, values));
         self.raise_revision();
         Ok(())
@@ -189,6 +192,7 @@ impl ClusterSettings {
         if !members.contains(&giver) {
             return;
         }
+
         let before = self.shared_values();
         let sections: BTreeSet<&str> = file.keys().chain(before.keys()).map(|key| section_of(key)).collect();
         for section in sections {
@@ -196,6 +200,7 @@ impl ClusterSettings {
             values.retain(|key, _| section_of(key) == section);
             self.share_section(section, giver, values, members);
         }
+
         if self.shared_values() != before {
             self.raise_revision();
         }
@@ -213,7 +218,8 @@ impl ClusterSettings {
         }
         self.shared.remove(section);
         if !values.is_empty() && self.shared.len() < SECTIONS_MAX {
-            let (givers, others) = (BTreeSet::from([giver]), BTreeSet::new());
+            let givers = BTreeSet::from([giver]);
+            let others = BTreeSet::new();
             self.shared.insert(section.to_owned(), SharedSection { values, givers, others });
         }
     }
@@ -289,6 +295,7 @@ impl Catalogue {
                 settings.share_file(giver, &values, &self.member_incarnations());
             }
         }
+
         self.cluster_settings = settings.into();
         Ok(Outcome::Noted)
     }

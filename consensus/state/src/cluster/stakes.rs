@@ -22,6 +22,7 @@ impl Catalogue {
         if self.node_state(node) == Some(NodeState::Removed) {
             return found;
         }
+
         let in_use = self.groups_in_use();
         for (group, placement) in self.groups() {
             let left = || placement.replicas.iter().filter(|(_, one)| !self.is_retired(one.incarnation));
@@ -32,6 +33,7 @@ impl Catalogue {
                 true => has_content && is_member(placement, *own),
                 false => has_content || left().any(|(id, one)| one.node != node && is_member(placement, *id)),
             };
+
             if matters {
                 found.insert(group, *own);
             }

@@ -28,6 +28,7 @@ fn nothing_is_placed_on_a_group_that_lost_its_last_copy() {
         let members = [voters, Vec::new(), Vec::new()];
         catalogue.report_members(group, RaftIndex(9), members).unwrap();
     }
+
     assert_eq!(catalogue.apply(joined(1, 2)), Outcome::NodeRegistered);
     let died: Vec<GroupId> =
         catalogue.data_groups().filter(|group| catalogue.is_group_lost(*group)).collect();
@@ -51,6 +52,7 @@ fn no_more_nodes_join_than_the_meta_group_can_have() {
     for number in 3..63 {
         assert_eq!(catalogue.apply(joined(number, 100 + u128::from(number))), Outcome::NodeRegistered);
     }
+
     let max = nodes::NODES_AT_A_TIME_MAX;
     assert_eq!(catalogue.apply(joined(63, 700)), Outcome::Refused(Refusal::TooManyNodes { max }));
     assert_eq!(

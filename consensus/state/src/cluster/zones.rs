@@ -128,7 +128,8 @@ impl<'a> ZoneLayout<'a> {
     /// lack a zone.
     #[must_use]
     pub fn choose(&self, candidates: impl IntoIterator<Item = NodeId>, count: usize) -> Vec<NodeId> {
-        let (share, mut chosen) = (self.share(count), Vec::new());
+        let share = self.share(count);
+        let mut chosen = Vec::new();
         for node in candidates {
             if chosen.len() < count && self.in_zone_of(node, &chosen) < share {
                 chosen.push(node);

@@ -44,11 +44,13 @@ impl BundledAppend {
         if ![APPEND, APPEND_AS].contains(&kind) {
             return None;
         }
+
         let batch_bytes = u32::try_from(proposal.data.len()).ok()?;
         let command = Command::read_fields(kind, &mut fields).ok()??;
         if let Command::Append { log, append_time, .. } = command {
             return Some(Self { log, append_time, owner: None, batch_bytes });
         }
+
         let Command::AppendAs { log, append_time, owner, resumes: None, .. } = command else { return None };
         Some(Self { log, append_time, owner: Some(owner), batch_bytes })
     }

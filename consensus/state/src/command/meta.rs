@@ -244,10 +244,12 @@ impl Field for Audited {
             reason: from.get("reason")?,
             address: None,
         };
+
         if from.left().first() == Some(&ADDRESS_FOLLOWS) {
             from.only("address", ADDRESS_FOLLOWS)?;
             cause.address = Some(from.get("address")?);
         }
+
         // Checked first, so that no input can nest commands.
         if !from.left().first().is_some_and(|number| AUDITED.contains(number)) {
             return Err(MalformedField { field, problem: "not a command that can have a cause" });

@@ -124,6 +124,7 @@ fn golden_of_access() -> Vec<Golden> {
         stored_key: vec![1; bytes],
         server_key: vec![2; bytes],
     };
+
     let changes = KeysChanges { sha256: KeysChange::Remove, sha512: KeysChange::Set(keys(64)) };
     let keys = UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) };
     let acl = |principal: &str, operations: &str, resource: &str| {
@@ -133,6 +134,7 @@ fn golden_of_access() -> Vec<Golden> {
             Operation::parse_list(operations).unwrap(),
         )
     };
+
     let name = "alice".to_owned();
     let id = tidelog_wire::ids::CertificateId(0xabcd);
     let time = TimestampMs(5);
@@ -261,7 +263,8 @@ fn golden_of_copies() -> Vec<Golden> {
 }
 
 fn golden_of_consumers() -> Vec<Golden> {
-    let (name, metadata) = ("billing".to_owned(), "note".to_owned());
+    let name = "billing".to_owned();
+    let metadata = "note".to_owned();
     let offset = ConsumerOffset { offset: Offset(12).into(), leader_epoch: LeaderEpoch(-1), metadata };
     let other = LogId { generation: Generation(41), partition: Partition(0) };
     let commit = ConsumerCommand::Commit {
@@ -270,6 +273,7 @@ fn golden_of_consumers() -> Vec<Golden> {
         set: vec![(log(), offset)],
         remove: vec![other],
     };
+
     let age =
         ConsumerCommand::Age { hour: 5, hours_kept: 168, active: vec![name.clone()], claims_expired: 6 };
     let members = vec![("a".to_owned(), Some(Opaque("member".into()))), ("b".to_owned(), None)];
@@ -278,6 +282,7 @@ fn golden_of_consumers() -> Vec<Golden> {
     let claim = MetaCommand::ClaimConsumerGroups { group: GroupId(2), above: 6, names: vec![name.clone()] };
     let forget = MetaCommand::ForgetConsumerGroups { claims: vec![(name.clone(), 7)] };
     let in_term = |command| Command::Consumers { term: Term(3), command };
+
     vec![
         case!("commit-offsets", in_term(commit)),
         case!("set-members", in_term(members)),
@@ -467,6 +472,7 @@ fn unknown_version_and_kind_stop_apply() {
         decode(GroupId(0), &entry(context.clone(), data.clone())),
         Err(EntryError::UnknownKind { index: RaftIndex(5), term: Term(3), found: 99, .. })
     ));
+
     context[0] = 2;
     assert!(matches!(
         decode(GroupId(0), &entry(context, data)),

@@ -138,11 +138,13 @@ impl Catalogue {
         if group == GroupId::META || !self.groups.contains_key(&group) {
             return Err(Refusal::UnknownGroup { group });
         }
+
         names.retain(|name| self.claim(name).is_none_or(|claim| claim.group == group));
         let new = names.iter().filter(|name| !self.claims.contains_key(*name)).count();
         if self.claims.size() + new > items(CLAIMS_MAX) {
             return Err(Refusal::ClaimsFull { max: CLAIMS_MAX });
         }
+
         let number = crate::machine::catalogue::next_id(self.last_claim.max(above), "claims")?;
         self.last_claim = number;
         for name in names {
@@ -174,12 +176,14 @@ impl Catalogue {
         if self.channels.contains_key(&generation) || !self.was_minted(generation) {
             return CommittedLog::Current;
         }
+
         let Some(ended) = self.ended.get(&generation) else { return CommittedLog::Forgotten };
         let current = self.names.get(&ended.name);
         // A copy continues no earlier log of this cluster.
         if current.is_some_and(|current| self.mirrors.was_linked(*current)) {
             return CommittedLog::Forgotten;
         }
+
         current.map_or(CommittedLog::Deleted, |current| {
             CommittedLog::Continued(LogId { generation: *current, partition })
         })
@@ -206,7 +210,8 @@ mod tests {
     use crate::command::MetaCommand;
 
     fn claim(catalogue: &mut Catalogue, name: &str, group: u64) -> Claim {
-        let (group, names) = (GroupId(group), vec![name.to_owned()]);
+        let group = GroupId(group);
+        let names = vec![name.to_owned()];
         catalogue.apply(MetaCommand::ClaimConsumerGroups { group, above: 0, names });
         catalogue.claim(name).unwrap()
     }
@@ -223,12 +228,14 @@ mod tests {
             above: 0,
             names: names("old").collect(),
         });
+
         let later = GroupId(2);
         catalogue.apply(MetaCommand::CreateGroup {
             group: later,
             replication: Replication::Auto,
             nodes: nodes.to_vec(),
         });
+
         let in_later =
             |prefix| names(prefix).filter(|name| catalogue.coordinator_group(name) == Some(later)).count();
         assert_eq!(in_later("old"), 0);
@@ -241,6 +248,7 @@ mod tests {
         let mut catalogue = Catalogue::genesis(&[1, 2].map(GroupId), &[NodeId(0)]);
         let first = claim(&mut catalogue, "billing", 1);
         assert_eq!(claim(&mut catalogue, "billing", 2), first);
+
         let renewed = claim(&mut catalogue, "billing", 1);
         let forget = |claim: Claim| MetaCommand::ForgetConsumerGroups {
             claims: vec![("billing".to_owned(), claim.number)],

@@ -94,7 +94,8 @@ impl Field for ConsumerGroup {
     }
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let (active, offsets) = (from.get("active")?, from.map("offsets", offsets_max())?);
+        let active = from.get("active")?;
+        let offsets = from.map("offsets", offsets_max())?;
         Ok(Self { active, offsets, membership: from.get("membership")?, staged: Staged::new() })
     }
 }
@@ -120,13 +121,16 @@ impl Membership {
         if is_complete {
             self.members.clear();
         }
+
         for (id, member) in members {
             match member {
                 Some(member) => drop(self.members.insert(id, member)),
                 None => drop(self.members.remove(&id)),
             }
         }
-        (self.epoch, self.state) = (epoch, if self.members.is_empty() { Opaque::default() } else { state });
+
+        self.epoch = epoch;
+        self.state = if self.members.is_empty() { Opaque::default() } else { state };
     }
 
     fn bytes(&self) -> usize {
@@ -158,6 +162,7 @@ impl ConsumerGroups {
         if bytes > state.bytes && bytes > CONSUMER_BYTES_MAX {
             return Err(FULL);
         }
+
         state.active_group(name, claim)?.staged.extend(new);
         state.bytes = bytes;
         Ok(())
@@ -244,7 +249,8 @@ impl ConsumerState {
             for (log, commit) in offsets.iter_mut().chain(staged) {
                 if let Some(end) = ends.get(log).filter(|end| commit.offset.position() > Some(**end)) {
                     let epoch = if commit.is_copied() { ConsumerOffset::COPIED } else { LeaderEpoch(-1) };
-                    (commit.offset, commit.leader_epoch) = ((*end).into(), epoch);
+                    commit.offset = (*end).into();
+                    commit.leader_epoch = epoch;
                     has_changed = true;
                 }
             }
@@ -292,6 +298,7 @@ impl ConsumerState {
                 self.take(&empty.ok_or(FULL)?);
             }
         }
+
         let group = self.groups.entry(name.to_owned()).or_default();
         group.active = self.hour;
         Ok(group)
@@ -305,6 +312,7 @@ impl ConsumerState {
         if known.is_none() && membership.members.is_empty() {
             return Ok(());
         }
+
         let all = self.membership_bytes - before + membership.bytes();
         if membership.bytes() > MEMBERSHIP_BYTES_MAX
             || all > ALL_MEMBERSHIP_BYTES_MAX
@@ -312,6 +320,7 @@ impl ConsumerState {
         {
             return Err(FULL);
         }
+
         self.active_group(name, claim)?.membership = membership;
         self.membership_bytes = all;
         Ok(())
@@ -331,16 +340,20 @@ impl ConsumerState {
         let mut changes: BTreeMap<LogId, Option<ConsumerOffset>> =
             remove.iter().map(|log| (*log, None)).collect();
         changes.extend(set.into_iter().map(|(log, offset)| (log, Some(offset))));
+
         let freed = offset_bytes(changes.keys().filter_map(|log| known?.offsets.get(log)));
         let added = offset_bytes(changes.values().flatten());
         if known.is_none() && added == 0 {
             return Ok(());
         }
+
         let bytes = self.bytes - freed + added;
         if added > freed && bytes > CONSUMER_BYTES_MAX {
             return Err(FULL);
         }
-        let (group, mut unstaged) = (self.active_group(name, claim)?, 0);
+
+        let group = self.active_group(name, claim)?;
+        let mut unstaged = 0;
         for (log, offset) in changes {
             unstaged += group.unstage(log, RaftIndex(u64::MAX));
             match offset {
@@ -348,6 +361,7 @@ impl ConsumerState {
                 None => drop(group.offsets.remove(&log)),
             }
         }
+
         self.bytes = bytes - unstaged;
         Ok(())
     }
@@ -359,12 +373,14 @@ impl ConsumerState {
                 group.active = self.hour;
             }
         }
+
         let expired = self.groups.iter().filter(|(_, group)| {
             let hours = if group.is_empty() { EMPTY_HOURS } else { u64::from(hours_kept) };
             group.membership.members.is_empty()
                 && group.staged.is_empty()
                 && group.active < self.hour.saturating_sub(hours)
         });
+
         let expired: Vec<String> = expired.map(|(name, _)| name.clone()).collect();
         for name in expired {
             self.take(&name);
@@ -386,7 +402,8 @@ impl Field for ConsumerState {
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let (hour, claims_expired) = (from.get("hour")?, from.get("claims_expired")?);
+        let hour = from.get("hour")?;
+        let claims_expired = from.get("claims_expired")?;
         let groups: BTreeMap<String, ConsumerGroup> = from.map(field, items(CONSUMER_GROUPS_MAX))?;
         let bytes = offset_bytes(groups.values().flat_map(|group| group.offsets.values()));
         let membership_bytes = groups.values().map(|group| group.membership.bytes()).sum();
@@ -466,7 +483,8 @@ mod tests {
         let mut state = ConsumerState::default();
         let set = |logs: &[(u64, &str)]| -> Vec<(LogId, ConsumerOffset)> {
             let offset = |metadata: &str| {
-                let (offset, leader_epoch) = (Offset(7), LeaderEpoch(-1));
+                let offset = Offset(7);
+                let leader_epoch = LeaderEpoch(-1);
                 ConsumerOffset { offset: offset.into(), leader_epoch, metadata: metadata.to_owned() }
             };
             logs.iter().map(|(generation, metadata)| (log(*generation), offset(metadata))).collect()

@@ -12,7 +12,8 @@ use crate::outcome::{Outcome, Refusal};
 /// A commit of one offset for each generation, in partition 0.
 pub(crate) fn commit(name: &str, claim: u64, offsets: &[(u64, u64)]) -> ConsumerCommand {
     let set = offsets.iter().map(|(generation, at)| (log(*generation), offset(*at, "")));
-    let (name, set) = (name.to_owned(), set.collect());
+    let name = name.to_owned();
+    let set = set.collect();
     ConsumerCommand::Commit { name, claim, set, remove: Vec::new() }
 }
 
@@ -61,6 +62,7 @@ fn a_mirror_replaces_and_removes_only_copied_offsets() {
         let remove = remove.iter().map(|generation| log(*generation)).collect();
         ConsumerCommand::Copy { name: "billing".to_owned(), claim: 1, set, remove }
     };
+
     let groups = super::ConsumerGroups::default();
     groups.apply(copy(&[(1, 5), (2, 5), (3, 5), (4, 5)], &[]));
     groups.apply(commit("billing", 1, &[(1, 5), (2, 6)]));
@@ -81,8 +83,10 @@ fn a_commit_survives_crashes_and_checkpoints() {
         world.crash_and_replay(crash);
         assert_eq!(offsets(&world, "billing"), Some(vec![(1, 5), (2, 9)]), "{crash:?}");
     }
+
     let remove = |logs| {
-        let (name, set) = ("billing".to_owned(), Vec::new());
+        let name = "billing".to_owned();
+        let set = Vec::new();
         ConsumerCommand::Commit { name, claim: 1, set, remove: logs }
     };
     world.consumers(remove(vec![log(1), log(3)]));
@@ -136,6 +140,7 @@ fn a_consumer_group_is_deleted_after_a_week_without_activity() {
     for hour in 1..=168 {
         world.consumers(age(hour, &["active", "without offsets"]));
     }
+
     assert!(offsets(&world, "idle").is_some());
     world.consumers(age(169, &["active"]));
     world.consumers(age(169, &[]));
@@ -151,18 +156,25 @@ fn consumer_groups_are_bounded_in_number_and_bytes() {
     for number in 0..CONSUMER_GROUPS_MAX {
         world.consumers(commit(&format!("g{number}"), 1, &[(1, 5)]));
     }
+
     let full = Refusal::ConsumersFull { groups_max: CONSUMER_GROUPS_MAX, bytes_max: CONSUMER_BYTES_MAX };
     assert_eq!(world.consumers(commit("more", 1, &[(1, 5)])), Outcome::Refused(full.clone()));
     assert_eq!(world.consumers(commit("g7", 1, &[(1, 6)])), Outcome::ConsumersChanged, "a known one goes on");
+
     let large = |first: u64| {
         let set = (first..first + 2000).map(|generation| (log(generation), offset(1, &"m".repeat(4096))));
-        let (name, set, remove) = ("g7".to_owned(), set.collect(), Vec::new());
+        let name = "g7".to_owned();
+        let set = set.collect();
+        let remove = Vec::new();
         ConsumerCommand::Commit { name, claim: 1, set, remove }
     };
+
     assert_eq!(world.consumers(large(10)), Outcome::ConsumersChanged);
     assert_eq!(world.consumers(large(10_000)), Outcome::Refused(full));
     assert_eq!(world.consumers(large(10)), Outcome::ConsumersChanged, "the size does not grow");
-    let (name, set) = ("g8".to_owned(), Vec::new());
+
+    let name = "g8".to_owned();
+    let set = Vec::new();
     world.consumers(ConsumerCommand::Commit { name, claim: 1, set, remove: vec![log(1)] });
     assert_eq!(
         world.consumers(commit("more", 1, &[(1, 5)])),

@@ -263,6 +263,7 @@ impl Catalogue {
         if self.is_master_retired(master) {
             return Err(KeyRefusal::Retired { master });
         }
+
         if revision >= u64::from(ROTATIONS_MAX)
             || self.all_keys().any(|(_, keys)| count(keys.len()) >= ROTATIONS_MAX)
         {
@@ -271,6 +272,7 @@ impl Catalogue {
         if count(self.all_keys().map(|(_, keys)| keys.len()).sum()) >= ALL_KEYS_MAX {
             return Err(KeyRefusal::Full { max: ALL_KEYS_MAX });
         }
+
         let next = self.next_generation;
         let keys = self.keys.get_or_insert_with(|| Keys {
             master,
@@ -281,7 +283,10 @@ impl Catalogue {
             channels: PersistentMap::default(),
             deleted: PersistentMap::default(),
         });
-        (keys.master, keys.revision, keys.revised_at) = (master, revision + 1, next);
+
+        keys.master = master;
+        keys.revision = revision + 1;
+        keys.revised_at = next;
         Arc::make_mut(&mut keys.masters).insert(master, false);
         Ok(())
     }
@@ -292,13 +297,16 @@ impl Catalogue {
         let Some(keys) = self.keys.as_mut().filter(|keys| is_due && keys.master == key.master) else {
             return;
         };
-        let (revision, current) = (keys.revision, key.id);
+        let revision = keys.revision;
+        let current = key.id;
+
         if let Some(state) = keys.channels.get_mut(&owner) {
             if seeded!(RotationDropsKey) {
                 state.keys.pop();
             }
             state.keys.push(key);
-            (state.revision, state.current) = (revision, current);
+            state.revision = revision;
+            state.current = current;
         } else {
             let first =
                 OfChannel { revision, current, keys: vec![key], is_enforced: false, logs: BTreeMap::new() };
@@ -346,6 +354,7 @@ impl Catalogue {
         if let KeyChange::Retire { master } = *change {
             return (!before.is_master_retired(master)).then(|| format!("retired master key {master}"));
         }
+
         let master = self.master_key().filter(|_| self.key_revision() != before.key_revision())?;
         Some(match before.master_key() {
             Some(old) => format!("began to rotate the keys from master key {old} to {master}"),

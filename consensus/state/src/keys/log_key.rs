@@ -39,9 +39,11 @@ impl OpenedLog {
         if before.as_ref().map(|mark| mark.key) != replaces || replaces == Some(key) {
             return Ok(Outcome::Recorded);
         }
+
         let state = self.writer.state();
         // First, because the entry is applied again after a full disk.
         self.writer.end_segment(state.active_base)?;
+
         let mut marks = self.marks.write();
         let is_empty = state.start == state.end && marks.archived_from.or(marks.before_gap).is_none();
         marks.key = Some(match before {

@@ -39,7 +39,10 @@ pub fn seal_password(key: &ChannelKey, user: &str, keys: &mut PasswordKeys) {
 pub fn open_password(known: &ChannelKeys, user: &str, keys: &mut PasswordKeys) -> Result<(), KeyError> {
     if is_sealed(keys) {
         let open = |sealed: &[u8]| known.unseal(user.as_bytes(), sealed).map(|secret| secret.to_vec());
-        (keys.stored_key, keys.server_key) = (open(&keys.stored_key)?, open(&keys.server_key)?);
+        let stored_key = open(&keys.stored_key)?;
+        let server_key = open(&keys.server_key)?;
+        keys.stored_key = stored_key;
+        keys.server_key = server_key;
     }
     Ok(())
 }

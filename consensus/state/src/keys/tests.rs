@@ -36,7 +36,8 @@ fn change(world: &mut World, change: KeyChange) -> Outcome {
 }
 
 fn create(world: &mut World) {
-    let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+    let name = "orders".to_owned();
+    let uuid = ChannelUuid(1);
     let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
     world.apply_meta(Command::Meta(MetaCommand::create(vec![new])));
     world.reconcile();
@@ -65,6 +66,7 @@ fn a_rotation_keeps_each_key_and_ignores_late_commands() {
         report(11),
         KeyChange::Wrap(vec![(PASSWORDS, wrapped(10, NEW)), (ORDERS, wrapped(10, NEW))]),
     ];
+
     let mut late = Vec::new();
     for (number, step) in enable.into_iter().chain(rotate).enumerate() {
         assert!(world.machines.catalogue().check_retire(OLD).is_err());
@@ -72,15 +74,18 @@ fn a_rotation_keeps_each_key_and_ignores_late_commands() {
         let after = world.machines.catalogue();
         assert_eq!(after.keys_pending().is_empty(), [2, 6].contains(&number), "{step:?}");
         assert_eq!(after.allows_plain(ORDERS), number < 2);
+
         late.push(step);
         if number == 1 {
             late.extend([add(1, wrapped(99, OLD)), KeyChange::Wrap(vec![(ORDERS, wrapped(10, OLD))])]);
         }
+
         for again in &late {
             change(&mut world, again.clone());
             assert_eq!(Catalogue::decode(&world.machines.catalogue().encode()).unwrap(), *after, "{again:?}");
         }
     }
+
     change(&mut world, KeyChange::Wrap(vec![(ORDERS, wrapped(5, NEW))]));
     let catalogue = world.machines.catalogue();
     assert_eq!(catalogue.keys_of(ORDERS), [10, 11, 5].map(|id| wrapped(id, NEW)));
@@ -95,6 +100,7 @@ fn a_new_channel_waits_for_its_key_and_takes_it_along_when_deleted() {
     let mut world = World::new(1);
     change(&mut world, KeyChange::Use { master: OLD, revision: 0 });
     create(&mut world);
+
     let state = |world: &World| world.machines.catalogue().channel_of(ORDERS).unwrap().state;
     for step in [add(1, wrapped(10, OLD)), report(10)] {
         assert_eq!(state(&world), ChannelState::Creating);
@@ -102,10 +108,12 @@ fn a_new_channel_waits_for_its_key_and_takes_it_along_when_deleted() {
         change(&mut world, step);
         world.reconcile();
     }
+
     assert_eq!(state(&world), ChannelState::Active);
     world.apply_meta(Command::Meta(MetaCommand::DeleteChannels(vec![ORDERS])));
     world.reconcile();
     change(&mut world, add(1, wrapped(10, OLD)));
+
     let catalogue = world.machines.catalogue();
     assert_eq!(
         (catalogue.keys_of(ORDERS).len(), catalogue.deleted_needing(OLD)),
@@ -115,7 +123,9 @@ fn a_new_channel_waits_for_its_key_and_takes_it_along_when_deleted() {
 
 #[test]
 fn a_log_with_a_key_refuses_plain_batches_and_earlier_keys_also_after_a_crash() {
-    let (mut world, first, second) = (World::new(1), real_key(), real_key());
+    let mut world = World::new(1);
+    let first = real_key();
+    let second = real_key();
     let with = |key: &ChannelKey| {
         let batch = AnyBatch::parse(batch_bytes(-1, -1, -1, 1), BatchLimits::CAP).unwrap();
         Command::Append {
@@ -124,6 +134,7 @@ fn a_log_with_a_key_refuses_plain_batches_and_earlier_keys_also_after_a_crash() 
             batch: key.encrypt_computed(&batch).into_bytes(),
         }
     };
+
     let use_key = |key: &ChannelKey, replaces| Command::Log {
         log: log(1),
         command: LogCommand::UseKey { key: key.id(), replaces },
@@ -135,6 +146,7 @@ fn a_log_with_a_key_refuses_plain_batches_and_earlier_keys_also_after_a_crash() 
         matches!(world.apply(with(&second)), Outcome::Appended { .. }),
         "a leader may be ahead of its log"
     );
+
     world.apply(use_key(&second, Some(first.id())));
     world.apply(use_key(&first, None));
     world.checkpoint();
@@ -142,6 +154,7 @@ fn a_log_with_a_key_refuses_plain_batches_and_earlier_keys_also_after_a_crash() 
     for late in [plain(1, 1, 5), append(1, 7, 0, 3, 1), with(&first)] {
         assert_eq!(world.apply(late), Outcome::Refused(Refusal::StaleKey { log: log(1) }));
     }
+
     assert!(matches!(world.apply(append(1, 7, 0, 0, 3)), Outcome::Appended { duplicate: true, .. }));
     assert!(matches!(world.apply(with(&second)), Outcome::Appended { base_offset: Offset(4), .. }));
     assert_eq!(
@@ -153,7 +166,8 @@ fn a_log_with_a_key_refuses_plain_batches_and_earlier_keys_also_after_a_crash() 
 
 #[test]
 fn a_late_seal_brings_no_old_password_back() {
-    let (mut world, key) = (World::new(1), real_key());
+    let mut world = World::new(1);
+    let key = real_key();
     let password = |text: &str| scram::user_keys(ClusterId(1), "alice", text);
     let sealed = |text: &str| {
         let mut keys = password(text);
@@ -163,14 +177,16 @@ fn a_late_seal_brings_no_old_password_back() {
     let set = |keys| {
         Command::Meta(MetaCommand::ChangeAccess(AccessChange::SetUser { name: "alice".to_owned(), keys }))
     };
+
     assert_eq!(world.apply_meta(set(password("old"))), Outcome::Noted);
     change(&mut world, KeyChange::Use { master: OLD, revision: 0 });
     assert_eq!(world.apply_meta(set(password("new"))), refused(KeyRefusal::PlainPassword));
     assert_eq!(world.apply_meta(set(sealed("new"))), Outcome::Noted);
     change(&mut world, KeyChange::Seal(vec![("alice".to_owned(), sealed("old"))]));
+
     let catalogue = Catalogue::decode(&world.machines.catalogue().encode()).unwrap();
-    let (mut stored, known) =
-        (catalogue.user("alice").unwrap().sha512.clone().unwrap(), [key].into_iter().collect());
+    let mut stored = catalogue.user("alice").unwrap().sha512.clone().unwrap();
+    let known = [key].into_iter().collect();
     assert!(open_password(&known, "bob", &mut stored).is_err());
     open_password(&known, "alice", &mut stored).unwrap();
     assert_eq!(Some(stored), password("new").sha512);
@@ -183,10 +199,12 @@ fn the_bytes_of_keys_in_checkpoints_never_change() {
     for step in [KeyChange::Use { master: OLD, revision: 0 }, add(1, wrapped(10, OLD)), report(10)] {
         change(&mut world, step);
     }
-    let (catalogue, golden) =
-        (world.machines.catalogue(), include_bytes!("../../testdata/format-2/catalogue-keys.bin"));
+
+    let catalogue = world.machines.catalogue();
+    let golden = include_bytes!("../../testdata/format-2/catalogue-keys.bin");
     assert_eq!(catalogue.keys.to_bytes(), golden.as_slice());
     assert!(catalogue.encode().starts_with(&[10, 0]) && catalogue.encode().ends_with(golden));
+
     let key = Some(KeyMark { key: KeyId(11), superseded: vec![KeyId(10)], plain_end: Offset(3) });
     let state =
         DataState { marks: [(log(1), Marks { key, ..Marks::default() })].into(), ..DataState::default() };

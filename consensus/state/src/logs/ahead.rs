@@ -51,7 +51,8 @@ impl DataMachine {
         let Some(opened) = self.logs.get_mut(&log) else { return SpaceAhead::None };
         let space = opened.writer.space_ahead();
         let SpaceAhead::Now(_) = space else { return space };
-        let (group, producers) = (self.group, &self.producers);
+        let group = self.group;
+        let producers = &self.producers;
         let parts =
             |entry: &Entry| command::bundled_appends(&entry.context).map_or(1, |appends| appends.len());
         let commands = unapplied.iter().map(parts).sum();
@@ -61,6 +62,7 @@ impl DataMachine {
         });
         let Some(new) = new else { return space };
         let batches: Vec<_> = new.iter().map(|next| (&next.batch, next.stamp)).collect();
+
         match opened.writer.write_ahead(&batches) {
             Ok(()) => written.add(self.group, &opened.writer),
             // The raft log gets the batches. If the cause remains, their append reports it.
@@ -71,7 +73,8 @@ impl DataMachine {
 
     /// The entry `at` is the first one of a leader. Cuts the frames of entries that it has replaced.
     pub(crate) fn begin_term(&mut self, at: EntryId) -> Result<(), ApplyError> {
-        let (group, index) = (self.group, at.index);
+        let group = self.group;
+        let index = at.index;
         // No other log writes ahead. Its frames of an earlier run may be copies, whose epochs name no leader of this group.
         for (log, opened) in self.logs.iter_mut().filter(|(_, opened)| opened.mode() == LogMode::Writable) {
             if let Some(epoch) = leader_epoch(opened.writer.config(), at) {
@@ -87,9 +90,12 @@ impl OpenedLog {
     /// The batches that certainly follow the frames that this log has written ahead. `None` if these frames are of
     /// other entries.
     fn certain(&self, log: LogId, outlook: &Outlook<'_>) -> Option<Vec<Candidate>> {
-        let (config, ahead) = (self.writer.config(), self.writer.ahead());
+        let config = self.writer.config();
+        let ahead = self.writer.ahead();
         let mut appends = outlook.appends(log);
-        let (mut senders, mut kinds) = (Vec::with_capacity(ahead.len()), BTreeMap::new());
+        let mut senders = Vec::with_capacity(ahead.len());
+        let mut kinds = BTreeMap::new();
+
         // The kind of a producer's last batch decides whether its next one is refused, or evicts another producer.
         let mut keeps_kind = |producer: Option<ProducerStamp>, is_transactional| {
             producer.is_none_or(|own| *kinds.entry(own.id).or_insert(is_transactional) == is_transactional)
@@ -103,6 +109,7 @@ impl OpenedLog {
                 return None;
             }
         }
+
         let is_new = |(append, permit): (Append, Option<Box<Permit>>)| {
             let source = if permit.is_some() { Source::Transaction } else { Source::Producer };
             let Ok(Judged::Valid(next)) = judge(append, outlook.group, log, config, source) else {
@@ -131,6 +138,7 @@ impl OpenedLog {
         let ProducerEpoch { id, epoch } = permit.transaction.producer;
         let part = outlook.participant.part(&permit.transaction);
         let has_log = part.is_some_and(|part| part.logs.contains_key(&log));
+
         // An open transaction without a part is a copy, which apply aborts first.
         let can_open = |known: &LogTransactions| {
             !known.open().contains_key(&id) && known.open().len() + earlier < OPEN_TRANSACTIONS_MAX
@@ -151,6 +159,7 @@ impl Outlook<'_> {
                 && self.participant.certainly_admits(permit, self.unapplied.len())
                 || seeded!(WriteAheadOfAnything)
         };
+
         let appends = self.unapplied.iter().map_while(move |entry| {
             let at = EntryId { index: RaftIndex(entry.index), term: Term(entry.term) };
             match command::decode(self.group, entry).ok()? {

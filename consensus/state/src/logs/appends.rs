@@ -118,6 +118,7 @@ impl DataMachine {
             return Ok(());
         };
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));
+
         for append in appends {
             match judge(append, group, log, opened.writer.config(), Source::Producer) {
                 Ok(Judged::Valid(next))
@@ -154,6 +155,7 @@ impl DataMachine {
                 }
             }
         }
+
         opened.write(group, log, &mut together, &mut self.to_sync, &mut self.producers, outcomes)?;
         if seeded!(LoseOutcome) {
             outcomes.pop();
@@ -174,7 +176,8 @@ impl DataMachine {
         expected_end: Option<Offset>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
-        let (group, not_open) = (self.group, self.not_open(log));
+        let group = self.group;
+        let not_open = self.not_open(log);
         let Some(opened) = self.logs.get(&log) else { return Ok(not_open) };
         let next = match judge(append, group, log, opened.writer.config(), Source::Producer)? {
             Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
@@ -184,6 +187,7 @@ impl DataMachine {
         let known =
             opened.inside_transaction(&next).or_else(|| opened.known(log, &self.producers, &next, resumes));
         let decided = if seeded!(ConditionBeforeDuplicate) { conflict.or(known) } else { known.or(conflict) };
+
         match decided {
             Some(outcome) => Ok(outcome),
             None => self.append_one(log, next),
@@ -192,7 +196,8 @@ impl DataMachine {
 
     /// Appends a batch that is new.
     pub(crate) fn append_one(&mut self, log: LogId, next: Candidate) -> Result<Outcome, ApplyError> {
-        let (group, not_open) = (self.group, self.not_open(log));
+        let group = self.group;
+        let not_open = self.not_open(log);
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let mut outcomes = Vec::with_capacity(1);
         opened.write(group, log, &mut vec![next], &mut self.to_sync, &mut self.producers, &mut outcomes)?;
@@ -210,11 +215,13 @@ impl DataMachine {
         after: Option<Chain>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
-        let (group, not_open) = (self.group, self.not_open(log));
+        let group = self.group;
+        let not_open = self.not_open(log);
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         if let Some(refusal) = opened.refuse_if_mirrored(log) {
             return Ok(refusal);
         }
+
         let next = match judge(append, group, log, opened.writer.config(), Source::Copy(after))? {
             Judged::Valid(next) => {
                 let stamp = AppendStamp { leader_epoch: LeaderEpoch::ZERO, ..next.stamp };
@@ -222,6 +229,7 @@ impl DataMachine {
             }
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
+
         let state = opened.writer.state();
         let last_delta = next.batch.header().last_offset_delta;
         let end = base.plus(u64::from(last_delta.unsigned_abs())).plus(1);
@@ -235,6 +243,7 @@ impl DataMachine {
             {
                 return Ok(refusal);
             }
+
             let is_gap = next.batch.count() == 0 && self.readers.apply_version(group) >= MIRRORS_VERSION;
             let outcome = self.append_one(log, next)?;
             if let Some(opened) = self.logs.get(&log).filter(|_| is_gap) {
@@ -242,12 +251,16 @@ impl DataMachine {
             }
             return Ok(outcome);
         }
+
         let chain = after.unwrap_or_else(|| chain_after(before, base, &[next.batch.chain_input()]));
         if (state.end, state.chain) != (end, chain) {
-            let (end, chain) = (state.end, state.chain);
+            let end = state.end;
+            let chain = state.chain;
             return Ok(Outcome::Refused(Refusal::OtherHistory { log, asked: base, end, chain }));
         }
-        let (last_offset, append_time) = (Offset(end.get().saturating_sub(1)), state.append_time);
+
+        let last_offset = Offset(end.get().saturating_sub(1));
+        let append_time = state.append_time;
         Ok(Outcome::Appended { base_offset: base, last_offset, chain, append_time, duplicate: true })
     }
 
@@ -256,6 +269,7 @@ impl DataMachine {
         if self.is_open(log) {
             return log;
         }
+
         let newest = self.logs.keys().rev().find(|open| open.partition == log.partition);
         newest.copied().unwrap_or(log)
     }
@@ -283,6 +297,7 @@ pub(crate) fn judge(
         Source::Producer | Source::Copy(_) => Batch::parse_stored(batch, BatchLimits::CAP, false),
         Source::Transaction => Batch::parse_stored(batch, BatchLimits::CAP, true),
     };
+
     let batch = match parsed {
         Ok(batch) => batch,
         Err(source) if is_damage(&source) => {
@@ -290,6 +305,7 @@ pub(crate) fn judge(
         }
         Err(error) => return Ok(Judged::Refused(Refusal::InvalidBatch { reason: error.to_string() })),
     };
+
     let Some(leader_epoch) = leader_epoch(config, at) else {
         return Ok(Judged::Refused(Refusal::EpochExhausted { log }));
     };
@@ -327,10 +343,12 @@ impl OpenedLog {
         if together == 0 && self.mode() != LogMode::Writable || self.has_stale_key(&next.batch) {
             return false;
         }
+
         let Some(producer) = next.producer else { return together < TOGETHER_MAX };
         if seeded!(AppendUnchecked) {
             return true;
         }
+
         let mut earlier = earlier.filter_map(|(owner, before)| Some((owner, before?)));
         let is_new = match earlier.clone().rfind(|(_, before)| before.id == producer.id) {
             Some((owner, before)) => owner == next.owner && producer.follows(&before),
@@ -339,6 +357,7 @@ impl OpenedLog {
                     && self.inside_transaction(next).is_none()
             }
         };
+
         let producers = self.producers.view();
         let removes_none = !producers.may_evict_unowned(together)
             || earlier
@@ -381,6 +400,7 @@ impl OpenedLog {
         if state.epochs.last().is_some_and(|(epoch, _)| *epoch > LeaderEpoch::ZERO) {
             return Some(TransactionRefusal::NotCopied);
         }
+
         let TransactionStep::Records(producer) = step else { return None };
         let is_full = |known: &LogTransactions| {
             known.open().len() >= OPEN_TRANSACTIONS_MAX && !known.open().contains_key(&producer.id)
@@ -413,11 +433,14 @@ impl OpenedLog {
         resumes: Option<bool>,
     ) -> Option<Outcome> {
         let stamp = next.producer?;
-        let (producer, found, verdict) = (stamp.id, stamp.first_sequence, self.verdict(next.owner, &stamp));
+        let producer = stamp.id;
+        let found = stamp.first_sequence;
+        let verdict = self.verdict(next.owner, &stamp);
         let producers = self.producers.view();
         if next.owner.is_none() && producers.has_owner(producer) {
             return Some(Outcome::Refused(Refusal::OwnerMissing { producer }));
         }
+
         Some(Outcome::Refused(match (verdict, resumes) {
             (SequenceCheck::Duplicate(batch), _)
                 if producers.equals_salvaged(producer, batch.base_offset, &next.batch) == Some(false) =>
@@ -482,6 +505,7 @@ impl OpenedLog {
         if together.is_empty() {
             return Ok(());
         }
+
         let batches: Vec<_> = together.iter().map(|next| (&next.batch, next.stamp)).collect();
         let ahead_to = self.writer.ahead().back().map(|last| last.raft_index);
         let (appended, error) = match self.writer.append_many(&batches) {
@@ -489,6 +513,7 @@ impl OpenedLog {
             Err(AppendManyError { done, error }) => (done, Some(error)),
         };
         let failed = together.get(appended.len()).map(|next| next.stamp.raft_index);
+
         for (next, appended) in together.drain(..).zip(appended) {
             let Appended { base_offset, last_offset, chain, append_time } = appended;
             self.check(&next, append_time).map_err(|found| found.of(group, next.stamp.raft_index))?;
@@ -498,8 +523,8 @@ impl OpenedLog {
             }
             if let Some(producer) = next.producer {
                 let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
-                let (is_transactional, stored) =
-                    (next.batch.header().is_transactional(), StoredAt { base_offset, chain, append_time });
+                let is_transactional = next.batch.header().is_transactional();
+                let stored = StoredAt { base_offset, chain, append_time };
                 let mut producers = self.producers.write();
                 let before = next.owner.map(|owner| (owner, producers.count_of(owner)));
                 producers.record(next.owner, is_transactional, &producer, stored, is_open);
@@ -507,6 +532,7 @@ impl OpenedLog {
                     in_group.change(owner, before, producers.count_of(owner));
                 }
             }
+
             outcomes.push(Outcome::Appended {
                 base_offset,
                 last_offset,
@@ -515,6 +541,7 @@ impl OpenedLog {
                 duplicate: false,
             });
         }
+
         match (error, failed) {
             (Some(source), Some(index)) => Err(ApplyError::CannotWrite { group, log, index, source }),
             (_, _) => Ok(()),

@@ -39,6 +39,7 @@ impl DataMachine {
         if let (LogCommand::SetLogStart { .. }, Some(refusal)) = (&command, opened.refuse_if_mirrored(log)) {
             return Ok(refusal);
         }
+
         let group = self.group;
         let cannot = |action| move |source| ApplyError::CannotChange { group, log, action, source };
         let not_trimmed = cannot("set the log's start");
@@ -67,6 +68,7 @@ impl DataMachine {
                 if seeded!(ExpireOpenProducer) {
                     opened.producers.write().expire(before, |_| false);
                 }
+
                 opened.producers.write().expire(before, is_open);
                 self.producers.add(opened.producers.view().counts());
                 opened.expiry = Expiry::of(&opened.producers.view());
@@ -104,7 +106,8 @@ impl OpenedLog {
 
     /// No command may name a position that the log has not reached.
     fn refuse_beyond_end(&self, log: LogId, command: &LogCommand) -> Option<Refusal> {
-        let ((first, local), end) = (self.starts(), self.writer.state().end);
+        let (first, local) = self.starts();
+        let end = self.writer.state().end;
         let (asked, start) = match *command {
             LogCommand::SetLogStart { start } => (start, first),
             LogCommand::SetLocalStart { start } | LogCommand::SkipArchive { start } => (start, local),

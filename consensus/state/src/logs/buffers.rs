@@ -61,6 +61,7 @@ impl DataMachine {
         if !self.has_buffers() {
             return Ok(());
         }
+
         let group = self.group;
         let flush = |(log, opened): (&LogId, &mut OpenedLog)| {
             let source = opened.writer.flush_buffer().err()?;

@@ -59,6 +59,7 @@ mod tests {
             let epoch = if generation == 2 { 900 } else { 7 };
             closed.close(Generation(generation), LeaderEpoch(epoch));
         }
+
         assert_eq!(closed.last_epochs.len(), CLOSED_MAX);
         for generation in 1..=3 {
             assert_eq!(closed.last_epoch(Generation(generation)), Some(LeaderEpoch(900)));

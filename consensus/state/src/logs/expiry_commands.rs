@@ -75,6 +75,7 @@ impl Expiries {
         if now < self.check_at {
             return Vec::new();
         }
+
         self.check_at = now.saturating_add(self.delay / CHECKS);
         let mut known = std::mem::take(&mut self.waiting);
         let mut due = Vec::new();
@@ -88,21 +89,25 @@ impl Expiries {
                 self.waiting.insert((log, evicts), (since, command));
             }
         }
+
         due.extend(self.of_keys(machines, now).into_iter().filter(|(group, _)| leading.contains(group)));
         due
     }
 
     /// The expiries of idempotency keys in all groups. Each includes the earlier ones, so one may get lost.
     fn of_keys(&mut self, machines: &Machines, now: Duration) -> Vec<(GroupId, Command)> {
-        let (mut known, mut due) = (std::mem::take(&mut self.progress), Vec::new());
+        let mut known = std::mem::take(&mut self.progress);
+        let mut due = Vec::new();
         let window = self.delay.min(IDEMPOTENCY_WINDOW);
         for (group, applied) in machines.all_applied() {
             if machines.logs_of(group).is_none_or(|logs| logs.keys.is_empty()) {
                 continue;
             }
+
             let mut checks = known.remove(&group).unwrap_or_default();
             // A replica may have started again from an older checkpoint.
             checks.retain(|(_, index)| *index <= applied.index);
+
             let old = checks.partition_point(|(time, _)| now.saturating_sub(*time) >= window);
             due.extend(
                 checks.drain(..old).next_back().map(|(_, last)| (group, Command::ExpireKeys { last })),

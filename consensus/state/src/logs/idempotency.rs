@@ -147,6 +147,7 @@ impl DataMachine {
         if !self.is_open(log) {
             return self.not_open(log);
         }
+
         let name = Name { log, owner, id: key.id };
         self.keys.check(&name, key, at.index).map_or_else(Outcome::Refused, |known| {
             self.keys.insert(name, known);
@@ -169,6 +170,7 @@ impl DataMachine {
         if !self.is_open(log) {
             return Ok(self.not_open(log));
         }
+
         let name = Name { log, owner, id: key.id };
         let known = match self.keys.check(&name, key, append.at.index) {
             Ok(known) if known.partitions == key.partitions => known,
@@ -177,12 +179,14 @@ impl DataMachine {
             }
             Err(refusal) => return Ok(Outcome::Refused(refusal)),
         };
+
         let outcome = match known.stored {
             Some(Stored { base_offset, last_offset, chain, append_time }) => {
                 Outcome::Appended { base_offset, last_offset, chain, append_time, duplicate: true }
             }
             None => self.append(log, None, expected_end, append)?,
         };
+
         if let Outcome::Appended { base_offset, last_offset, chain, append_time, .. } = outcome {
             let stored = Some(Stored { base_offset, last_offset, chain, append_time });
             self.keys.insert(name, Known { stored, ..known });

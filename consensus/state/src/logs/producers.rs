@@ -101,6 +101,7 @@ impl OwnedProducers {
                 table.catch_up(id, found);
             }
         }
+
         let has_owner = |id| self.owners.values().any(|own| own.table_of(id).is_some());
         Arc::make_mut(&mut self.salvaged).retain(|id, _| found.contains(*id) || has_owner(*id));
     }
@@ -133,24 +134,29 @@ impl Producers {
     /// Records a copy that has records. A new producer replaces the oldest ones, so that the log has at most `kept`.
     pub(crate) fn record_copy(&mut self, batch: &Batch, stored: StoredAt, kept: usize) {
         let header = batch.header();
-        let (id, epoch, first_sequence) =
-            (ProducerId(header.producer_id), header.producer_epoch, header.base_sequence);
+        let id = ProducerId(header.producer_id);
+        let epoch = header.producer_epoch;
+        let first_sequence = header.base_sequence;
+
         // No transaction continues on another cluster.
         if id < ProducerId::ZERO || epoch < 0 || first_sequence < 0 || header.is_transactional() {
             return;
         }
+
         // On the way back, the log has older batches of the same producer, which would hide this one.
         while let Some(owner) =
             self.owned.owners.iter().find_map(|(owner, own)| own.table_of(id).map(|_| *owner))
         {
             self.forget(Some(owner), id);
         }
+
         while self.unowned.len() >= kept
             && !self.unowned.contains(id)
             && let Some(oldest) = self.unowned.most_silent(|_| false)
         {
             self.forget(None, oldest);
         }
+
         let count = header.last_offset_delta.unsigned_abs() + 1;
         self.unowned.add(&ProducerStamp { id, epoch, first_sequence, count }, stored);
         let hash = match is_of_kafka(id) {
@@ -218,6 +224,7 @@ impl Producers {
         if own.is_some_and(|own| own.table_of(id).is_some()) {
             return None;
         }
+
         let count = own.map_or(0, OfOwner::count);
         let is_full = count + pending >= share(TableSizes::current().producers_max, self.owned.count - count);
         if is_full { Some(count) } else { group.at_share(owner, pending) }
@@ -243,6 +250,7 @@ impl Producers {
         if table.contains(stamp.id) {
             return table.add(stamp, stored);
         }
+
         let replaces = is_transactional || seeded!(EvictActiveProducer);
         let is_full = replaces && table.len() >= TableSizes::current().producers_kept;
         let replaced = is_full.then(|| table.most_silent(is_open)).flatten();
@@ -286,6 +294,7 @@ impl Producers {
             producers.sort_by_key(|(_, _, last)| last.last_offset);
             idle.extend(left.zip(producers).map(|(left, (id, ..))| (left, owner, id)));
         }
+
         idle.sort_unstable();
         while self.is_crowded(kept)
             && let Some((_, owner, id)) = idle.pop()

@@ -60,11 +60,13 @@ impl LogReaders {
         plain: &Batch,
         transaction: Option<(GroupId, &Transaction)>,
     ) -> Option<RecordedBatch> {
-        let (stamp, producers) = (ProducerStamp::of(plain)?, self.producers(log)?);
+        let stamp = ProducerStamp::of(plain)?;
+        let producers = self.producers(log)?;
         let SequenceCheck::Duplicate(known) = producers.check(Some(owner), &stamp) else { return None };
         let is_salvaged_same = producers.equals_salvaged(stamp.id, known.base_offset, plain);
         let Some((group, transaction)) = transaction else { return is_salvaged_same?.then_some(known) };
         let first = self.reader(log)?.transactions(|all| all.open().get(&stamp.id).map(|open| open.first))?;
+
         // If the transaction is still open now, then `first` is its own.
         let checksum = self
             .transactions(group)?

@@ -127,6 +127,7 @@ impl Catalogue {
             genesis_version: GENESIS_VERSION,
             reported: None,
         };
+
         let groups: BTreeMap<GroupId, GroupPlacement> =
             data_groups.iter().chain([&GroupId::META]).map(|group| (*group, placement.clone())).collect();
         let above = |last: Option<u64>| last.unwrap_or(0).saturating_add(1);
@@ -256,6 +257,7 @@ impl Catalogue {
         for (before, now) in before.into_iter().zip(next) {
             at_most(GroupInvariant::IdsRise, before, now)?;
         }
+
         let [generation, _, group, _] = next;
         let newest =
             self.channels.keys().rev().find(|one| !is_audit_log(**one)).map_or(0, |newest| newest.get());

@@ -134,11 +134,14 @@ impl DataMachine {
             splits,
             keys,
         } = DataState::decode(&state).map_err(bad_state)?;
-        let (consumers, transactions) =
-            (ConsumerGroups::new(consumers), SharedTransactions::new(transactions));
-        let (queues, splits) = (SharedQueues::new(queues), Arc::new(splits));
+
+        let consumers = ConsumerGroups::new(consumers);
+        let transactions = SharedTransactions::new(transactions);
+        let queues = SharedQueues::new(queues);
+        let splits = Arc::new(splits);
         readers.publish_splits(group, Arc::clone(&splits));
         readers.publish_group(group, Some((consumers.clone(), transactions.clone(), queues.clone())));
+
         let mut machine = Self {
             group,
             engine,
@@ -159,6 +162,7 @@ impl DataMachine {
             to_sync: BTreeSet::new(),
             bundle_outcomes: Vec::new(),
         };
+
         let (leaving, logs): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| log.closed);
         machine.leaving.extend(leaving.iter().map(|log| log.log));
         let wanted: Vec<LogToOpen<'_>> = logs
@@ -166,6 +170,7 @@ impl DataMachine {
             .map(|log| LogToOpen { log: log.log, config: log.config, state: Some(&log.state) })
             .collect();
         let opened = machine.engine.open_logs(&wanted);
+
         for (log, opened) in logs.into_iter().zip(opened) {
             let (writer, _) = opened.map_err(|source| machine.cannot(log.log, "open the log", source))?;
             writer.restore_damage(&log.damage);
@@ -173,6 +178,7 @@ impl DataMachine {
             if seeded!(RestoreWithoutOpen) {
                 in_logs.remove(&log.log);
             }
+
             writer.restore_transactions(in_logs.remove(&log.log).unwrap_or_default());
             let marks = marks.remove(&log.log).unwrap_or_default();
             let owned = producers.remove(&log.log).unwrap_or_default();
@@ -180,6 +186,7 @@ impl DataMachine {
             let known = if seeded!(DropProducerState) { Producers::default() } else { known };
             machine.admit(log.log, writer, known, log.state.append_time, marks);
         }
+
         if marks.is_empty() && in_logs.is_empty() && producers.is_empty() {
             Ok(machine)
         } else {
@@ -200,7 +207,9 @@ impl DataMachine {
         let marks = SharedMarks::new(marks);
         let expiry = Expiry::of(&producers);
         self.producers.add(producers.counts());
-        let (producers, unsynced) = (SharedProducers::new(producers), Unsynced::default());
+
+        let producers = SharedProducers::new(producers);
+        let unsynced = Unsynced::default();
         self.readers.insert(log, writer.reader(), marks.clone(), producers.clone());
         let opened = OpenedLog { writer, producers, expiry, marks, append_time, unsynced };
         self.logs.insert(log, opened);
@@ -314,6 +323,7 @@ impl DataMachine {
                 if let Some(refusal) = command.find_in_logs(|log| self.moved(log)) {
                     return Ok(Outcome::Refused(refusal));
                 }
+
                 let end_of = |log| self.logs.get(&log).map(|opened| opened.writer.state().end);
                 Ok(self.queues.change(|queues| queues.apply(at.index, command, end_of)))
             }
@@ -333,6 +343,7 @@ impl DataMachine {
                 LogCommand::ExpireProducers { before: expire_before(self.logs.get(log)?.append_time) },
             ))
         });
+
         let kept = self.producers.kept_per_log(self.logs.len());
         let crowded = self.logs.iter().filter(move |(_, opened)| opened.producers.view().is_crowded(kept));
         expired.chain(
@@ -371,7 +382,8 @@ impl DataMachine {
     pub(crate) fn state(&self) -> DataState {
         let marks = self.logs.iter().map(|(log, opened)| (*log, opened.marks.read(Marks::clone)));
         let marks = marks.filter(|(_, marks)| *marks != Marks::default()).collect();
-        let (closed, ends) = (self.closed.clone(), self.ends.clone());
+        let closed = self.closed.clone();
+        let ends = self.ends.clone();
         let in_logs =
             self.logs.iter().map(|(log, opened)| (*log, opened.writer.transactions(LogTransactions::clone)));
         let in_logs = in_logs.filter(|(_, known)| *known != LogTransactions::default()).collect();
@@ -379,8 +391,9 @@ impl DataMachine {
         let queues = self.queues.read(Queues::clone);
         let producers = self.logs.iter().map(|(log, opened)| (*log, opened.producers.view().owned.clone()));
         let producers = producers.filter(|(_, owned)| !owned.is_empty()).collect();
-        let (consumers, splits, keys) =
-            (self.consumers.all(), Splits::clone(&self.splits), self.keys.clone());
+        let consumers = self.consumers.all();
+        let splits = Splits::clone(&self.splits);
+        let keys = self.keys.clone();
         DataState { closed, ends, consumers, marks, transactions, in_logs, queues, producers, splits, keys }
     }
 
@@ -460,9 +473,11 @@ impl DataMachine {
         let new: BTreeMap<LogId, &OpenLog> =
             logs.iter().filter(is_new).map(|open| (open.log, open)).collect();
         let all = self.logs.len() + new.len();
+
         if u32::try_from(all).is_ok_and(|all| all > LOGS_PER_GROUP_MAX) {
             return Ok(Outcome::Refused(Refusal::TooManyLogs { max: LOGS_PER_GROUP_MAX }));
         }
+
         for (log, open) in new {
             let state = LogState { chain: open.chain, ..LogState::starting_at(open.begin.offset) };
             let config = LogConfig { segment_bytes: open.segment_bytes, epoch_base: open.epoch_base };
@@ -485,7 +500,8 @@ impl DataMachine {
         for generation in generations {
             let logs: Vec<LogId> = self.logs_of(*generation).collect();
             let mut last_epoch = LeaderEpoch(0);
-            let (mut ends, mut space) = (Ends::new(), CURSORS_CONTINUED_MAX);
+            let mut ends = Ends::new();
+            let mut space = CURSORS_CONTINUED_MAX;
             for log in logs {
                 if let Some(opened) = self.release(at, log)? {
                     let end = opened.end(space);
@@ -496,12 +512,14 @@ impl DataMachine {
                     self.leaving.insert(log);
                 }
             }
+
             self.closed.close(*generation, last_epoch);
             // Without an entry, a log ended where it began: at offset 0.
             if ends.values().any(|end| *end != LogEnd::default()) {
                 self.ends.insert(*generation, ends);
             }
         }
+
         self.queues.change(|queues| queues.retain(|log| self.logs.contains_key(&log)));
         self.keys.retain(|log| self.logs.contains_key(&log));
         Ok(Outcome::LogsClosed)

@@ -260,6 +260,7 @@ impl LogReaders {
         if marks.goal() != CompactionGoal::default() {
             self.note_goal(log);
         }
+
         let open = Open { reader, marks, producers };
         self.by_log.write().insert(log, open);
     }

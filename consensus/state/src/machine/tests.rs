@@ -35,6 +35,7 @@ fn batches_get_dense_offsets_and_times_that_never_fall() {
     world.apply_nothing();
     world
         .apply(Command::Log { log: log(1), command: LogCommand::ExpireProducers { before: TimestampMs(0) } });
+
     let outcome = world.apply(plain(1, 2, 50));
     assert_eq!(offsets(&outcome), (3, 4, false));
     let Outcome::Appended { append_time, .. } = outcome else { panic!() };
@@ -48,6 +49,7 @@ fn a_retry_is_answered_and_not_appended() {
     world.apply(open(1));
     let first = world.apply(append(1, 7, 0, 0, 3));
     world.apply(append(1, 7, 0, 3, 2));
+
     let retry = world.apply(append(1, 7, 0, 0, 3));
     assert_eq!(offsets(&retry), (0, 2, true));
     let (Outcome::Appended { chain: one, .. }, Outcome::Appended { chain: other, .. }) = (first, retry)
@@ -67,6 +69,7 @@ fn gaps_are_refused_and_older_epochs_are_fenced() {
         world.apply(append(1, 7, 0, 4, 1)),
         Outcome::Refused(Refusal::OutOfOrderSequence { producer: ProducerId(7), expected: 3, found: 4 })
     );
+
     world.apply(append(1, 7, 1, 0, 1));
     assert_eq!(
         world.apply(append(1, 7, 0, 3, 1)),
@@ -83,11 +86,13 @@ fn a_closed_generation_stays_closed_while_the_next_one_is_open() {
     world.apply(plain(1, 2, 1));
     world.apply(close(1));
     world.apply(open(2));
+
     // Late entries of the first generation.
     assert_eq!(world.apply(plain(1, 2, 2)), Outcome::Refused(Refusal::LogClosed { log: log(1) }));
     assert_eq!(world.apply(open(1)), Outcome::LogsOpened, "a repeated command is harmless");
     assert_eq!(world.apply(plain(1, 2, 2)), Outcome::Refused(Refusal::LogClosed { log: log(1) }));
     assert_eq!(world.apply(close(1)), Outcome::LogsClosed);
+
     // The second generation starts at offset 0.
     assert_eq!(offsets(&world.apply(plain(2, 1, 3))), (0, 0, false));
     assert_eq!(world.machines.closed(DATA_GROUP, Generation(1)), Some(LeaderEpoch(1)));
@@ -126,10 +131,12 @@ fn replay_over_frames_that_are_there_gives_the_same_bytes() {
         for number in 0..10 {
             world.apply(append(1, 7, 0, number * 2, 2));
         }
+
         world.checkpoint();
         for number in 10..40 {
             world.apply(append(1, 7, 0, number * 2, 2));
         }
+
         let before = world.state_bytes();
         let outcomes = world.outcomes.clone();
         world.crash_and_replay(crash);
@@ -145,12 +152,14 @@ fn a_replica_that_cannot_write_stands_still() {
     let mut world = World::new(1);
     world.apply(open(1));
     world.apply(plain(1, 1, 1));
+
     let fault = Fault::next(Operation::Write, Failure::Io).on_path("logs");
     world.disk.inject(Fault { lasting: Lasting::Always, ..fault });
     let at = world.machines.applied(DATA_GROUP).unwrap();
     let applied = world.machines.apply(world.next_task(plain(1, 1, 2)));
     assert!(matches!(applied.stopped, Some(ApplyError::CannotWrite { .. })), "{:?}", applied.stopped);
     assert_eq!(applied.applied, at);
+
     world.disk.clear_faults();
     let again = world.machines.apply(world.next_task(plain(1, 1, 2)));
     assert!(matches!(again.stopped, Some(ApplyError::Stopped { .. })), "{:?}", again.stopped);
@@ -164,6 +173,7 @@ fn a_full_disk_stops_apply_until_it_has_free_space() {
     world.apply(open(1));
     world.apply(plain(1, 1, 1));
     world.disk.set_free_bytes(0);
+
     let task = world.next_task(plain(1, 1, 2));
     let applied = world.machines.apply(task.clone());
     assert!(applied.stopped.is_some_and(|error| error.is_transient()));
@@ -181,6 +191,7 @@ fn a_disk_too_full_to_empty_a_log_stops_apply_until_it_has_free_space() {
     world.apply(open(1));
     world.apply(plain(1, 1, 1));
     world.disk.set_free_bytes(0);
+
     let task =
         world.next_task(Command::Log { log: log(1), command: LogCommand::SetLogStart { start: Offset(1) } });
     let stopped = world.machines.apply(task.clone()).stopped.unwrap();
@@ -189,6 +200,7 @@ fn a_disk_too_full_to_empty_a_log_stops_apply_until_it_has_free_space() {
         "{stopped}"
     );
     assert!(stopped.is_transient());
+
     world.disk.set_free_bytes(1 << 30);
     let again = world.machines.apply(task);
     assert!(again.stopped.is_none());
@@ -207,11 +219,13 @@ fn a_trim_unlinks_nothing_that_a_checkpoint_under_way_names() {
         for number in 0..100 {
             world.apply(plain(1, 2, number));
         }
+
         let durable = world.machines.applied(DATA_GROUP).unwrap();
         let job = world.machines.checkpoint_job(DATA_GROUP, durable).unwrap();
         let first = Path::new("/data/logs/1/0/00000000000000000000.seg").to_path_buf();
         world.apply(Command::Log { log: log(1), command: LogCommand::SetLogStart { start: Offset(200) } });
         assert!(world.disk.files().contains(&first), "the job names it");
+
         if finished {
             world.machines.checkpoint_done(&job.run().unwrap()).unwrap();
             assert!(world.disk.files().contains(&first), "the checkpoint names it");
@@ -253,10 +267,12 @@ fn a_damaged_batch_stops_apply_and_a_bad_one_is_refused() {
         batch: Bytes::from(bytes),
     };
     let mut bad = world::batch_bytes(-1, -1, -1, 2).to_vec();
+
     bad[22] |= 0b10_0000; // A control batch, with a corrected checksum.
     let crc = crc32c::crc32c(&bad[21..]);
     bad[17..21].copy_from_slice(&crc.to_be_bytes());
     assert!(matches!(world.apply(batch(bad)), Outcome::Refused(Refusal::InvalidBatch { .. })));
+
     let mut damaged = world::batch_bytes(-1, -1, -1, 2).to_vec();
     *damaged.last_mut().unwrap() ^= 1;
     let applied = world.machines.apply(world.next_task(batch(damaged)));
@@ -274,11 +290,13 @@ fn reconcile_brings_logs_to_what_the_catalogue_intends() {
         replicas: None,
         segment_bytes: 1 << 20,
     }])));
+
     let Outcome::ChannelsCreated(created) = created else { panic!("{created:?}") };
     let generation = created[0].clone().unwrap();
     world.reconcile();
     assert_eq!(world.machines.catalogue().channel("orders").unwrap().state, channels::ChannelState::Active);
     assert_eq!(world.machines.readers().logs().len(), 2);
+
     world.apply_meta(Command::Meta(MetaCommand::DeleteChannels(vec![generation])));
     world.reconcile();
     assert!(world.machines.catalogue().channel("orders").is_none());
@@ -293,11 +311,13 @@ fn files_of_a_closed_log_go_when_no_kept_checkpoint_names_them() {
     world.apply(plain(1, 2, 1));
     world.checkpoint();
     world.apply(close(1));
+
     let files =
         |world: &World| world.disk.files().iter().filter(|path| path.starts_with("/data/logs")).count();
     assert_eq!(files(&world), 1);
     world.checkpoint();
     assert_eq!(files(&world), 1, "the older checkpoint still names it");
+
     world.apply_nothing();
     world.checkpoint();
     assert_eq!(files(&world), 0);
@@ -312,6 +332,7 @@ fn the_term_of_an_entry_decides_the_leader_epoch() {
     });
     world.term = 3;
     world.apply(plain(1, 2, 1));
+
     let read = world.reader(1).read(Offset(0), 1 << 20).unwrap();
     let header = tidelog_wire::batch::BatchHeader::parse(&read.batches[0]).unwrap();
     assert_eq!(header.leader_epoch, 43);
@@ -328,6 +349,7 @@ fn a_reopened_group_still_knows_the_damage_that_no_checkpoint_lists() {
     for _ in 0..8 {
         world.apply(plain(1, 40, 1));
     }
+
     world.checkpoint();
     let first = Path::new("/data/logs/1/0/00000000000000000000.seg");
     world.disk.flip_bit(first, Position(200), 3).unwrap();
@@ -341,6 +363,7 @@ fn a_reopened_group_still_knows_the_damage_that_no_checkpoint_lists() {
     world.machines.forget(DATA_GROUP);
     world.machines.reopen(DATA_GROUP).unwrap();
     assert_eq!(world.reader(1).damage(), [], "only the closed machine knew it");
+
     // The file is replaced while the group is closed.
     world.reader(1).verify(Offset(0), 1).unwrap();
     world.machines.close(DATA_GROUP);

@@ -153,7 +153,8 @@ impl Catalogue {
     /// Whether `other` certainly has the same mirrors, links and channels.
     #[must_use]
     pub fn shares_mirrors(&self, other: &Self) -> bool {
-        let (own, others) = (&self.mirrors, &other.mirrors);
+        let own = &self.mirrors;
+        let others = &other.mirrors;
         own.by_name.ptr_eq(&others.by_name) && own.links.ptr_eq(&others.links) && self.shares_channels(other)
     }
 
@@ -169,9 +170,11 @@ impl Catalogue {
             && spec.groups.len() <= MIRROR_PATTERNS_MAX
             && spec.groups.iter().all(|pattern| (1..=TEXT_BYTES_MAX).contains(&pattern.len()))
             && spec.rate != Some(0);
+
         if !is_valid {
             return Err(MirrorRefusal::Invalid);
         }
+
         match self.mirror(name) {
             None if self.mirrors.by_name.size() >= MIRRORS_MAX => return Err(MirrorRefusal::TooMany),
             Some(known) if known.state == MirrorState::Promoted => {
@@ -179,9 +182,11 @@ impl Catalogue {
             }
             None | Some(_) => {}
         }
+
         if self.mirrored(name).any(|(channel, _)| !spec.has_topic(&channel.name)) {
             return Err(MirrorRefusal::Exists { name: name.to_owned() });
         }
+
         for (other, mirror) in self.mirrors() {
             let shared =
                 mirror.spec.topics.iter().find(|used| spec.topics.iter().any(|new| overlap(used, new)));
@@ -255,6 +260,7 @@ fn overlap(one: &str, other: &str) -> bool {
     fn ends(pattern: &str) -> Option<(&str, &str)> {
         Some((pattern.split_once('*')?.0, pattern.rsplit_once('*')?.1))
     }
+
     let Some(((first, last), (other_first, other_last))) = ends(one).zip(ends(other)) else {
         return matches_pattern(one, other) || matches_pattern(other, one);
     };

@@ -37,13 +37,16 @@ impl DataMachine {
         fetched: &Fetched,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
-        let (group, Append { at, append_time, batch, .. }) = (self.group, append);
+        let group = self.group;
+        let Append { at, append_time, batch, .. } = append;
         let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
-        let (marks, reader) = (opened.marks.clone(), opened.writer.reader());
+        let marks = opened.marks.clone();
+        let reader = opened.writer.reader();
         let continues = marks.view().mirror.accepted.0 == at.index;
         if !continues && let Some(refusal) = opened.refuse_copy(log, fetched) {
             return Ok(refusal);
         }
+
         let planned = match parse(batch) {
             Ok(batches) => opened.plan_copy(fetched, batches),
             Err(source) if is_damage(&source) => {
@@ -51,6 +54,7 @@ impl DataMachine {
             }
             Err(error) => Err(bad(fetched.end, &error.to_string())),
         };
+
         let (skipped, frames) = match planned {
             Ok(planned) => planned,
             Err(refusal) => return Ok(refusal.of(log)),
@@ -65,15 +69,19 @@ impl DataMachine {
             mirror.accepted = (at.index, fetched.start > start);
             mirror.began_at = mirror.began_at.or(began_at);
         }
+
         for frames in [skipped, frames] {
             self.follow_start(log, fetched.start)?;
             self.write_frames(log, at, append_time, &frames, fetched.start)?;
         }
+
         self.watch_producers(log);
-        let ((end, chain), Fetched { source_end, complete_at, .. }) = (reader.end_and_chain(), *fetched);
+        let (end, chain) = reader.end_and_chain();
+        let Fetched { source_end, complete_at, .. } = *fetched;
         if let Some(opened) = self.logs.get(&log) {
             opened.producers.write().copied_to = end;
         }
+
         let mirror = &mut marks.write().mirror;
         mirror.copied_to = end;
         mirror.note(CopyNote::Progress { source_end, complete_at }, end);
@@ -86,7 +94,8 @@ impl DataMachine {
     /// Raises the log start to that of the source, at most to the log end.
     fn follow_start(&mut self, log: LogId, start: Offset) -> Result<(), ApplyError> {
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(()) };
-        let (group, start) = (self.group, start.min(opened.writer.reader().end()));
+        let group = self.group;
+        let start = start.min(opened.writer.reader().end());
         let raised = opened.set_log_start(start).map(drop);
         raised.map_err(|source| ApplyError::CannotChange {
             group,
@@ -113,8 +122,10 @@ impl DataMachine {
             Candidate { batch: frame.batch.clone(), stamp, owner: None, producer: None, resumes: false }
         };
         opened.writer.start_in_next_batch(start);
+
         for frames in frames.chunks(TOGETHER_MAX) {
-            let (mut together, mut outcomes) = (frames.iter().map(candidate).collect(), Vec::new());
+            let mut together = frames.iter().map(candidate).collect();
+            let mut outcomes = Vec::new();
             let written = opened.write(
                 self.group,
                 log,
@@ -123,11 +134,13 @@ impl DataMachine {
                 &mut self.producers,
                 &mut outcomes,
             );
+
             self.producers.subtract(opened.producers.view().counts());
             opened.learn(frames, &outcomes, kept);
             self.producers.add(opened.producers.view().counts());
             written?;
         }
+
         opened.writer.start_in_next_batch(Offset::ZERO);
         Ok(())
     }
@@ -158,18 +171,22 @@ impl OpenedLog {
         fetched: &Fetched,
         mut batches: Vec<StoredBatch>,
     ) -> Result<(Vec<Frame>, Vec<Frame>), ModeRefusal> {
-        let (reader, Fetched { start, gap_to, source_end, .. }) = (self.writer.reader(), *fetched);
+        let reader = self.writer.reader();
+        let Fetched { start, gap_to, source_end, .. } = *fetched;
         let end = reader.end();
         let known = batches.iter().take_while(|batch| offsets(batch.header()).end <= end.max(start)).count();
         batches.drain(..known);
+
         let entry_end = batches.iter().map(|batch| offsets(batch.header()).end).fold(gap_to, Offset::max);
         if entry_end.max(start) > furthest(end) {
             return Err(bad(entry_end.max(start), "it is too far above the end of the copy"));
         }
+
         let highest = batches.iter().map(|batch| batch.header().leader_epoch).max().unwrap_or(0);
         if highest > self.writer.config().epoch_base {
             return Err(ModeRefusal::EpochTooHigh { epoch: LeaderEpoch(highest) });
         }
+
         let epoch = reader.epoch_at(Offset(end.get().saturating_sub(1))).unwrap_or_default();
         let mut frames = Frames::behind(end, epoch, reader.transactions(LogTransactions::clone));
         frames.skip(match batches.first() {
@@ -177,6 +194,7 @@ impl OpenedLog {
             None if source_end != start && gap_to < start => return Ok((Vec::new(), Vec::new())),
             Some(_) | None => start,
         });
+
         let skipped = frames.take();
         for batch in batches {
             frames.copy(batch, entry_end)?;

@@ -36,7 +36,8 @@ pub(super) fn furthest(end: Offset) -> Offset {
 
 /// The offsets of a batch of the source. A negative base gives offsets beyond every log.
 pub(super) fn offsets(header: &BatchHeader) -> Range<Offset> {
-    let (base, delta) = (header.base_offset.cast_unsigned(), header.last_offset_delta);
+    let base = header.base_offset.cast_unsigned();
+    let delta = header.last_offset_delta;
     Offset(base)..Offset(base.saturating_add(u64::from(delta.unsigned_abs()) + 1))
 }
 
@@ -76,12 +77,15 @@ impl Frames {
 
     /// Adds a batch of the source, in an entry after which the log ends at `entry_end`.
     pub(super) fn copy(&mut self, batch: StoredBatch, entry_end: Offset) -> Result<(), ModeRefusal> {
-        let (Range { start: base, end }, header) = (offsets(batch.header()), *batch.header());
+        let Range { start: base, end } = offsets(batch.header());
+        let header = *batch.header();
         let producer = ProducerEpoch { id: ProducerId(header.producer_id), epoch: header.producer_epoch };
         let open = self.transactions.open();
-        let (is_open, is_full) = (open.contains_key(&producer.id), open.len() >= OPEN_TRANSACTIONS_MAX);
+        let is_open = open.contains_key(&producer.id);
+        let is_full = open.len() >= OPEN_TRANSACTIONS_MAX;
         self.gap(base);
         self.epoch = self.epoch.max(LeaderEpoch(header.leader_epoch));
+
         if batch.is_control() && batch.count() == 0 && is_open {
             return Err(bad(
                 base,
@@ -109,6 +113,7 @@ impl Frames {
         let is_plain = batch.codec() == Codec::None && batch.header().last_offset_delta == 0;
         let end = is_plain.then(|| transaction_end(batch).ok().flatten()).flatten();
         let end = end.ok_or_else(|| bad(at, "its control record is neither a commit nor an abort"))?;
+
         // Only the original tells of earlier commits that compaction has removed.
         let mut record = ControlRecord::of(batch.bytes()).unwrap_or_else(|| self.ending(producer, end));
         if record.first > at || record.stable > at.plus(1) {
@@ -117,6 +122,7 @@ impl Frames {
         if seeded!(MirrorWrongMarker) {
             record.first = at;
         }
+
         self.push(record.to_batch(batch.max_timestamp()));
         Ok(())
     }

@@ -124,8 +124,9 @@ impl Catalogue {
                 && let Some(promotion) = &mut link.promotion
                 && let Some(known) = promotion.logs.get_mut(items(log.partition.get()))
             {
-                (known.end, known.first_new, known.aborted) =
-                    (Some(cutover.end), Some(cutover.next), cutover.aborted);
+                known.end = Some(cutover.end);
+                known.first_new = Some(cutover.next);
+                known.aborted = cutover.aborted;
                 known.source_end = known.source_end.max(Some(cutover.source_end));
                 known.complete_at = known.complete_at.max(cutover.complete_at);
             }
@@ -148,7 +149,8 @@ impl Machines {
     /// The commands of steps 2 and 3 for the open logs of the groups `leading`. The next call continues.
     pub(crate) fn steps_of_modes(&self, leading: &BTreeSet<GroupId>) -> Vec<(GroupId, Command)> {
         let catalogue = self.catalogue();
-        let (mut changes, mut reports) = (BTreeMap::<GroupId, Vec<ModeChange>>::new(), Vec::new());
+        let mut changes = BTreeMap::<GroupId, Vec<ModeChange>>::new();
+        let mut reports = Vec::new();
         // A log may lose a mode that it has reported, in an unsafe recovery of its group alone.
         for generation in catalogue.mirrors.revisions.keys() {
             let unsettled = catalogue.mirrors.unsettled.get(generation);
@@ -166,11 +168,13 @@ impl Machines {
                 }
             }
         }
+
         let mut commands = Vec::new();
         for (group, mut changes) in changes {
             changes.truncate(LOGS_PER_ENTRY_MAX);
             commands.push((group, Command::Mirrors(LogsCommand::SetModes { open: Vec::new(), changes })));
         }
+
         if !reports.is_empty() {
             reports.truncate(LOGS_PER_ENTRY_MAX);
             commands.push((GroupId::META, Command::Meta(MetaCommand::ReportModes(reports))));

@@ -86,12 +86,14 @@ impl Catalogue {
                 rules: Arc::default(),
             },
         };
+
         let new: Vec<_> =
             adopted.iter().filter(|one| self.mirrored_by(one.generation) != Some(name)).collect();
         for one in &new {
             let is_unchanged = self.mode_revision(one.generation) == one.revision;
             require(name, is_unchanged && self.is_in_the_way(&mirror, one.generation))?;
         }
+
         self.mirrors.last_id = self.mirrors.last_id.max(mirror.id);
         self.mirrors.by_name.insert_mut(name.to_owned(), mirror);
         for one in new {
@@ -115,6 +117,7 @@ impl Catalogue {
             let partitions = channel.partitions();
             channel.ends.retain(|partition, _| partition.get() < partitions);
         }
+
         self.revise_mode(generation, epoch_base);
         let since = self.mode_revision(generation);
         let link = Link { mirror: name.to_owned(), topic, since, halted: false, promotion: None };
@@ -164,6 +167,7 @@ impl Catalogue {
         if let Some((channel, _)) = self.linked(name).find(|(_, link)| link.is_promoting()) {
             return Err(MirrorRefusal::Promoting { channel: channel.name.clone() });
         }
+
         for generation in self.generations_of(name) {
             if self.mirrored_by(generation).is_some() {
                 self.end_copying(generation, [(Setting::ReadOnly, 1)].into(), 0);
@@ -171,6 +175,7 @@ impl Catalogue {
             self.mirrors.links.remove_mut(&generation);
             self.mirrors.detached.insert_mut(generation);
         }
+
         self.mirrors.by_name.remove_mut(name);
         Ok(())
     }
@@ -198,6 +203,7 @@ impl Catalogue {
                 self.mirrored_by(*generation) == Some(name) || self.is_in_the_way(mirror, *generation),
             )?;
         }
+
         let has_others = self.mirrored(name).any(|(channel, _)| !live.contains(&channel.generation));
         if mirror.cluster_id != cluster_id && has_others {
             return Err(MirrorRefusal::Exists { name: name.to_owned() }.into());
@@ -225,6 +231,7 @@ impl Catalogue {
                 names.insert(channel.name.clone());
             }
         }
+
         require(name, !is_last || self.mirrored(name).count() == names.len())?;
         channels.retain(|channel| self.mirrored_by(channel.generation).is_some());
         let mirror = self.mirrors.by_name.get_mut(name);
@@ -234,9 +241,11 @@ impl Catalogue {
         if is_last {
             mirror.state = MirrorState::Promoted;
         }
+
         for PromotedChannel { generation, epoch_base, promotion } in channels {
             if let Some(link) = self.mirrors.links.get_mut(&generation) {
-                (link.halted, link.promotion) = (false, Some(promotion));
+                link.halted = false;
+                link.promotion = Some(promotion);
             }
             self.end_copying(generation, Settings::new(), epoch_base);
         }
@@ -247,12 +256,14 @@ impl Catalogue {
         released.retain(|channel| {
             self.channel(channel).is_none_or(|found| self.mirrored_by(found.generation).is_none())
         });
+
         let Some(mirror) = self.mirrors.by_name.get_mut(name) else { return };
         let space = RELEASED_MAX.saturating_sub(mirror.released.len());
         mirror.released.extend(released.into_iter().take(space));
         // It also lists what an operator has withdrawn, or it would grant that again.
         for rule in rules {
-            let (key, operations) = (rule.key(), rule.operations);
+            let key = rule.key();
+            let operations = rule.operations;
             if !operations.is_empty() && mirror.rules.len() < items(ACLS_MAX) {
                 Arc::make_mut(&mut mirror.rules).entry(key).or_default().extend(operations);
             }

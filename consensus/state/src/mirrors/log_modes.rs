@@ -94,8 +94,10 @@ impl DataMachine {
         let before = self.mirror_marks(log).filter(|before| before.revision < revision);
         let (Some(before), Some(opened)) = (before, self.logs.get_mut(&log)) else { return Ok(()) };
         opened.writer.raise_epoch_base(epoch_base);
-        let (marks, producers, reader) =
-            (opened.marks.clone(), opened.producers.clone(), opened.writer.reader());
+
+        let marks = opened.marks.clone();
+        let producers = opened.producers.clone();
+        let reader = opened.writer.reader();
         let open = reader.transactions(|known| known.open().clone());
         let open = open.into_iter().map(|(id, open)| ProducerEpoch { id, epoch: open.epoch });
         let (own, copied): (Vec<_>, Vec<_>) =
@@ -103,11 +105,13 @@ impl DataMachine {
         if mode == LogMode::Writable && (before.is_copy || gap.is_some()) {
             self.cut_over(at, change, &before, &copied)?;
         }
+
         let end = reader.end();
         let last_epoch = reader.epoch_at(Offset(end.get().saturating_sub(1)));
         let mirror = &mut marks.write().mirror;
         mirror.enter(mode, revision, end);
         producers.write().copied_to = mirror.copied_to;
+
         if mode == LogMode::Mirrored && before.mode != mode && !own.is_empty() {
             mirror.halt = Some(Halted::OwnTransaction(log).into());
         } else if mode == LogMode::Mirrored && last_epoch > Some(LeaderEpoch(epoch_base)) {
@@ -125,7 +129,8 @@ impl DataMachine {
         open: &[ProducerEpoch],
     ) -> Result<(), ApplyError> {
         let Some(opened) = self.logs.get(&change.log) else { return Ok(()) };
-        let ((end, chain), aborts) = (opened.writer.reader().end_and_chain(), wide(open.len()));
+        let (end, chain) = opened.writer.reader().end_and_chain();
+        let aborts = wide(open.len());
         let cutover = before.cutover.unwrap_or_else(|| {
             let source_end = before.source_end.max(change.source_end).clamp(end, furthest(end));
             let next =
@@ -133,16 +138,19 @@ impl DataMachine {
             let aborted = u32::try_from(aborts).unwrap_or(u32::MAX);
             Cutover { end, chain, source_end, next, aborted, complete_at: before.complete_at }
         });
+
         opened.marks.write().mirror.cutover = Some(cutover);
         if end >= cutover.next {
             return Ok(());
         }
+
         let epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
         let mut frames = Frames::behind(end, epoch, opened.writer.transactions(LogTransactions::clone));
         if aborts > 0 {
             frames.gap(Offset(cutover.next.get().saturating_sub(aborts)));
             open.iter().for_each(|producer| frames.abort(*producer));
         }
+
         frames.last_gap(cutover.next);
         let append_time = opened.append_time;
         self.write_frames(change.log, at, append_time, &frames.take(), Offset::ZERO)
@@ -188,10 +196,12 @@ impl OpenedLog {
 /// # Errors
 /// [`ApplyError::BadState`]. The checkpoint is unchanged.
 pub fn follow_modes(checkpoint: &mut Checkpoint, catalogue: &Catalogue) -> Result<(), ApplyError> {
-    let (group, applied) = (checkpoint.group, checkpoint.applied);
+    let group = checkpoint.group;
+    let applied = checkpoint.applied;
     if group == GroupId::META {
         return Ok(());
     }
+
     let mut state =
         DataState::decode(&checkpoint.state).map_err(|what| ApplyError::BadState { group, applied, what })?;
     for log in checkpoint.logs.iter_mut().filter(|log| !log.closed) {
@@ -200,11 +210,14 @@ pub fn follow_modes(checkpoint: &mut Checkpoint, catalogue: &Catalogue) -> Resul
         let link = catalogue.link(log.log.generation);
         let promoted =
             link.and_then(|link| link.promotion.as_ref()?.logs.get(items(log.log.partition.get())));
+
         // An entry must do that, because it may have to abort copied transactions.
         if change.mode == LogMode::Writable && promoted.is_none() {
             continue;
         }
-        let (mirror, end) = (&mut state.marks.entry(log.log).or_default().mirror, log.state.end);
+
+        let mirror = &mut state.marks.entry(log.log).or_default().mirror;
+        let end = log.state.end;
         let has_grown = mirror.copied_to < end;
         if let Some((link, promoted)) = link.zip(promoted) {
             follow_promotion(mirror, &change, link.since, known_cutover(promoted, &change, &log.state), end);
@@ -213,13 +226,16 @@ pub fn follow_modes(checkpoint: &mut Checkpoint, catalogue: &Catalogue) -> Resul
         if mirror.revision < change.revision {
             mirror.enter(change.mode, change.revision, end);
         }
+
         if mirror.mode == LogMode::Mirrored && has_grown {
-            (mirror.copied_to, mirror.unproven) = (end, Some(end));
+            mirror.copied_to = end;
+            mirror.unproven = Some(end);
         }
         if link.is_some_and(|link| link.halted) {
             mirror.note(CopyNote::Halt(Halted::Earlier(log.log).into()), end);
         }
     }
+
     checkpoint.state = state.encode().into();
     Ok(())
 }
@@ -235,6 +251,7 @@ fn follow_promotion(
     if mirror.revision < since {
         mirror.enter(LogMode::Mirrored, since, end);
     }
+
     // A second cutover would count new records as copies.
     mirror.cutover = mirror.cutover.or(known);
     let passed = mirror.cutover.filter(|cutover| cutover.next <= end && mirror.revision < change.revision);

@@ -88,6 +88,7 @@ impl Gaps {
         for known in self.ranges.drain(first..behind.max(first)) {
             gap = gap.start.min(known.start)..gap.end.max(known.end);
         }
+
         self.ranges.insert(first, gap);
         if self.ranges.len() > GAPS_KEPT {
             let shortest = self.ranges.iter().min_by_key(|known| length(known)).cloned();
@@ -161,10 +162,12 @@ impl MirrorMarks {
     /// Sets the mode of a log that ends at `end`. A new mirror knows nothing of an earlier source, but a doubt about the records stays.
     pub(super) fn enter(&mut self, mode: LogMode, revision: u64, end: Offset) {
         if mode == LogMode::Mirrored && self.mode != mode {
-            let (gaps, unproven) = (std::mem::take(&mut self.gaps), self.unproven);
+            let gaps = std::mem::take(&mut self.gaps);
+            let unproven = self.unproven;
             *self = Self { is_copy: true, copied_to: end, gaps, unproven, ..Self::default() };
         }
-        (self.mode, self.revision) = (mode, revision);
+        self.mode = mode;
+        self.revision = revision;
     }
 
     /// Stores a fact about a log that ends at `log_end`.

@@ -32,7 +32,8 @@ const OURS: i64 = 1 << 40;
 
 /// Each revision raises the epoch base by 100.
 fn change(revision: u8, mode: LogMode, gap: Option<u64>) -> Command {
-    let (log, epoch_base) = (log(1), 100 * i32::from(revision));
+    let log = log(1);
+    let epoch_base = 100 * i32::from(revision);
     let change = ModeChange { log, revision: revision.into(), mode, epoch_base, gap, source_end: Offset(0) };
     Command::Mirrors(LogsCommand::SetModes { open: vec![OpenLog::first(log, 512)], changes: vec![change] })
 }
@@ -45,7 +46,8 @@ fn mirrored() -> World {
 
 /// The batch after `edit`, with a correct checksum.
 fn edited(batch: &[u8], edit: impl FnOnce(&mut BatchHeader, &mut [u8])) -> Bytes {
-    let (mut header, mut body) = (BatchHeader::parse(batch).unwrap(), batch[HEADER_BYTES..].to_vec());
+    let mut header = BatchHeader::parse(batch).unwrap();
+    let mut body = batch[HEADER_BYTES..].to_vec();
     edit(&mut header, &mut body);
     header.crc = crc32c::crc32c_append(crc32c::crc32c(&header.encode()[21..]), &body);
     [&header.encode()[..], &body].concat().into()
@@ -66,7 +68,9 @@ fn in_transaction(base: i64, producer: i64) -> Bytes {
 /// A control batch of Kafka. Kind 0 is an abort, and 1 a commit.
 fn marker(base: i64, producer: i64, kind: u8) -> Bytes {
     edited(&instead_of_removed(base), |header, body| {
-        (header.producer_id, header.leader_epoch, body[8]) = (producer, 4, kind);
+        header.producer_id = producer;
+        header.leader_epoch = 4;
+        body[8] = kind;
     })
 }
 
@@ -105,7 +109,8 @@ fn bounds(world: &World) -> [u64; 3] {
 
 fn stored(world: &World) -> Vec<Bytes> {
     let reader = world.reader(1);
-    let (mut next, mut all) = (reader.start(), Vec::new());
+    let mut next = reader.start();
+    let mut all = Vec::new();
     while next < reader.end() {
         let read = reader.read(next, 1 << 20).unwrap();
         next = read.next;
@@ -142,12 +147,14 @@ fn no_client_appends_unless_the_log_is_writable() {
         world.apply(change(2, mode, None));
         restart(&mut world);
         world.apply(change(1, LogMode::Writable, None));
+
         let resume = Command::Resume {
             log: log(1),
             append_time: TIME,
             inherited: true,
             batch: batch_bytes(7, 0, 5, 1),
         };
+
         let transactional = test_transactions::append(log(1), &permit(8, 10), 0);
         for command in [plain(1, 1, 5), append(1, 7, 0, 0, 1), resume, once(1, BOB, key(1)), transactional] {
             assert_eq!(world.apply(command), refusal.clone().of(log(1)));
@@ -160,7 +167,8 @@ fn no_client_appends_unless_the_log_is_writable() {
 fn only_the_mirror_trims_its_log_or_ends_a_transaction_in_it() {
     let mut world = mirrored();
     copy(&mut world, &[in_transaction(0, 7)]);
-    let (log, (base, chain)) = (log(1), world.reader(1).end_and_chain());
+    let log = log(1);
+    let (base, chain) = world.reader(1).end_and_chain();
     for command in [
         Command::Log { log, command: LogCommand::SetLogStart { start: base } },
         Command::Transactions(TransactionCommand::EndCopied {
@@ -179,12 +187,14 @@ fn only_the_mirror_trims_its_log_or_ends_a_transaction_in_it() {
 
 #[test]
 fn a_read_only_log_confirms_retries_and_ends_transactions() {
-    let (mut world, open) = (World::with_logs(1), permit(8, 10));
+    let mut world = World::with_logs(1);
+    let open = permit(8, 10);
     let first = test_transactions::append(log(1), &open, 0);
     world.apply(first.clone());
     world.apply(change(1, LogMode::ReadOnly, None));
     assert!(matches!(world.apply(first), Outcome::Appended { duplicate: true, .. }));
     assert_eq!(world.apply(test_transactions::append(log(1), &open, 1)), ModeRefusal::ReadOnly.of(log(1)));
+
     world.apply(finish(&open, Committed));
     world.apply(change(2, LogMode::Writable, None));
     assert_eq!((controls(&world), marks(&world).cutover), (vec![(Committed, 0, 2)], None));
@@ -210,12 +220,14 @@ fn copies_keep_their_bytes_and_epochs_and_all_later_epochs_are_higher() {
     world.apply(change(2, LogMode::Mirrored, None));
     copy(&mut world, &batches);
     assert!(stored(&world) == batches);
+
     world.apply(change(3, LogMode::Writable, None));
     restart(&mut world);
     world.apply(plain(1, 1, 5));
     for (asked, found, end) in [(9, 4, 600), (300, 101, 602), (301, 301, 603)] {
         assert_eq!(world.reader(1).epoch_end(LeaderEpoch(asked)), (LeaderEpoch(found), Offset(end)));
     }
+
     world.apply(close(1));
     assert_eq!(
         crate::channels::GroupProgress::closed(&world.machines, DATA_GROUP, log(1).generation),
@@ -225,7 +237,8 @@ fn copies_keep_their_bytes_and_epochs_and_all_later_epochs_are_higher() {
 
 #[test]
 fn the_largest_batch_fits_into_an_entry() {
-    let (mut world, mut bytes) = (mirrored(), vec![0; BATCH_BYTES_CAP]);
+    let mut world = mirrored();
+    let mut bytes = vec![0; BATCH_BYTES_CAP];
     bytes[..HEADER_BYTES].copy_from_slice(&records(0, 1)[..HEADER_BYTES]);
     let batch = edited(&bytes, |header, _| header.length = i32::try_from(BATCH_BYTES_CAP - 12).unwrap());
     let command = fetch(&world, Fetched::default(), &[batch]);
@@ -268,6 +281,7 @@ fn a_log_never_ends_with_a_gap_and_no_gap_ends_a_transaction() {
         instead_of_removed(5),
         emptied(marker(6, 8, 1)),
     ];
+
     copy(&mut world, &batches);
     world.apply(fetch(&world, Fetched { gap_to: Offset(20), ..Fetched::default() }, &[]));
     assert_eq!((bounds(&world), controls(&world)), ([0, 2, 20], vec![(Aborted, 6, 2), (Aborted, 19, 2)]));
@@ -310,6 +324,7 @@ fn a_copy_follows_the_start_of_its_source_also_into_a_batch() {
     assert_eq!(bounds(&world), [2, 2, 5]);
     world.apply(fetch(&world, from(36, 40), &[]));
     assert_eq!(bounds(&world), [5, 5, 5], "the base of the next batch is unknown");
+
     world.apply(fetch(&world, from(36, 40), &[records(30, 10)]));
     restart(&mut world);
     assert_eq!((bounds(&world), stored(&world)), ([36, 40, 40], vec![records(30, 10)]));
@@ -330,6 +345,7 @@ fn a_failover_aborts_behind_its_gap_and_happens_once() {
     assert_eq!(controls(&world), [(Aborted, 0, 1), (Aborted, 1, 1_010)]);
     assert_eq!(send(&mut world, None, records(0, 3)), Ok((1_010, false)));
     world.apply(change(3, LogMode::Writable, Some(1_000)));
+
     let Cutover { end, source_end, next, aborted, .. } = marks(&world).cutover.unwrap();
     assert_eq!(([end, source_end, next].map(Offset::get), aborted), ([2, 10, 1_010], 2));
     assert_eq!(bounds(&world), [0, 1_013, 1_013]);
@@ -346,9 +362,11 @@ fn an_unsafe_recovery_finds_the_gaps_in_the_frames() {
     let mut world = mirrored();
     copy(&mut world, &[records(0, 2), records(500, 2)]);
     world.apply(change(2, LogMode::Writable, Some(1_000)));
+
     let job = world.machines.checkpoint_job(DATA_GROUP, EntryId::default()).unwrap();
     let mut checkpoint = Checkpoint { state: rebuilt_state([].into()), ..job.checkpoint().clone() };
     world.disk.crash(Crash::ProcessOnly);
+
     let engine = engine(&world.disk);
     for (first, gaps) in [(502, 1), (0, 2)] {
         let firsts = [(log(1), Offset(first))].into();
@@ -368,6 +386,7 @@ fn an_entry_that_a_full_disk_interrupts_ends_like_any_other() {
         marker(45, 7, 0),
         emptied(records(50, 5)),
     ];
+
     let [follows, jumps] = [0, 32].map(|start| fetch(&with_open_transactions(), from(start, 55), &batches));
     let result = |world: &World| (world.state_bytes().0, stored(world));
     for command in [follows, jumps, change(2, LogMode::Writable, Some(1_000))] {
@@ -377,16 +396,19 @@ fn an_entry_that_a_full_disk_interrupts_ends_like_any_other() {
             let mut world = with_open_transactions();
             let fault = Fault::next(Operation::Write, Failure::NoSpace).on_path("logs/1/");
             world.disk.inject(Fault { after, lasting: Lasting::Always, ..fault });
+
             let applied = world.try_task(world.next_task(command.clone()));
             if applied.stopped.is_none() {
                 assert!(after > 1, "the entry has several writes");
                 break;
             }
+
             assert_ne!(
                 bounds(&world).map(|offset| offset.min(31)),
                 [30, 31, 31],
                 "deleted records are visible"
             );
+
             world.disk.clear_faults();
             if crashes {
                 restart(&mut world);
@@ -402,12 +424,14 @@ fn an_entry_that_a_full_disk_interrupts_ends_like_any_other() {
 #[test]
 fn a_copied_producer_retries_and_resumes_but_swallows_no_other_records() {
     for producer in [0, OURS] {
-        let (mut world, batch) = (mirrored(), |sequence| batch_bytes(producer, 0, sequence, 2));
+        let mut world = mirrored();
+        let batch = |sequence| batch_bytes(producer, 0, sequence, 2);
         copy(&mut world, &[at(0, 4, &batch(10))]);
         world.apply(change(2, LogMode::Writable, None));
         restart(&mut world);
         assert_eq!(send(&mut world, None, batch(10)), Ok((0, true)));
         assert!(send(&mut world, None, edited(&batch(10), |_, body| body[0] = 0)).is_err());
+
         let other_codec = edited(&batch(10), |header, body| (header.attributes, body[0]) = (4, 0));
         assert_eq!(send(&mut world, None, other_codec).is_ok(), producer == 0, "only Kafka compresses anew");
         assert!(send(&mut world, Some(true), batch(2)).is_err());
@@ -422,7 +446,8 @@ fn a_copied_producer_retries_and_resumes_but_swallows_no_other_records() {
 
 #[test]
 fn an_adopted_log_learns_what_its_own_producers_have_written_elsewhere() {
-    let (mut world, batch) = (World::with_logs(1), |sequence| batch_bytes(OURS, 0, sequence, 1));
+    let mut world = World::with_logs(1);
+    let batch = |sequence| batch_bytes(OURS, 0, sequence, 1);
     send(&mut world, None, batch(0)).unwrap();
     world.apply(change(1, LogMode::Mirrored, None));
     copy(&mut world, &[at(1, 4, &batch(1))]);
@@ -464,6 +489,7 @@ fn facts_take_no_late_proof_and_move_with_their_log() {
             CopyNote::Progress { source_end: Offset(end), complete_at: Some(TimestampMs(time)) },
         );
     }
+
     note(&mut world, CopyNote::Proven { end: Offset(4) });
     let known = marks(&world);
     assert_eq!((known.began_at, known.complete_at), (Some(TIME), Some(TimestampMs(70))));
@@ -471,7 +497,9 @@ fn facts_take_no_late_proof_and_move_with_their_log() {
     note(&mut world, CopyNote::Proven { end: Offset(5) });
     note(&mut world, CopyNote::Halt(Halt::new(1, &"€".repeat(500))));
     assert_eq!(copy(&mut world, &[records(5, 1)]), ModeRefusal::Halted.of(log(1)));
-    let (before, child) = (marks(&world), GroupId(2));
+
+    let before = marks(&world);
+    let child = GroupId(2);
     world.apply(Command::Split(SplitPlan { child, replication: Replication::Auto, logs: [log(1)].into() }));
     restart(&mut world);
     world.machines.reopen(child).unwrap();
@@ -480,8 +508,12 @@ fn facts_take_no_late_proof_and_move_with_their_log() {
 
 #[test]
 fn format_2_mirror_marks_bytes_never_change() {
-    let (end, source_end, next, mut gaps) = (Offset(70), Offset(77), Offset(1_077), Gaps::default());
+    let end = Offset(70);
+    let source_end = Offset(77);
+    let next = Offset(1_077);
+    let mut gaps = Gaps::default();
     gaps.add(end..Offset(1_076), Offset(0));
+
     let mirror = MirrorMarks {
         mode: LogMode::ReadOnly,
         revision: 9,
@@ -496,6 +528,7 @@ fn format_2_mirror_marks_bytes_never_change() {
         gaps,
         accepted: (RaftIndex(40), true),
     };
+
     let state =
         DataState { marks: [(log(1), Marks { mirror, ..Marks::default() })].into(), ..DataState::default() };
     let bytes = state.encode();

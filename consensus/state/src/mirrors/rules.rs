@@ -32,8 +32,8 @@ impl Catalogue {
         let mut phases: [Vec<Acl>; 4] = Default::default();
         let [allow_less, deny_more, deny_less, allow_more] = &mut phases;
         for key in wanted.keys().chain(mirror.rules.keys()).collect::<BTreeSet<_>>() {
-            let (before, after) =
-                (of(&mirror.rules, key), &of(wanted, key) - &self.granted_by_operators(key));
+            let before = of(&mirror.rules, key);
+            let after = &of(wanted, key) - &self.granted_by_operators(key);
             let (strictest, restricting, relaxing) = match key.effect {
                 Effect::Allow => (&before & &after, &mut *allow_less, &mut *allow_more),
                 Effect::Deny => (&before | &after, &mut *deny_more, &mut *deny_less),
@@ -51,10 +51,13 @@ impl Catalogue {
         if rules.len() >= items(ACLS_MAX) && !rules.contains_key(&key) {
             return Err(Refusal::TooMuchAccess { what: "rules".to_owned(), max: ACLS_MAX });
         }
-        let (before, after) = (of(rules, &key), &rule.operations - &self.granted_by_operators(&key));
+
+        let before = of(rules, &key);
+        let after = &rule.operations - &self.granted_by_operators(&key);
         if !after.is_subset(&before) {
             self.add_rule(Acl { operations: &after - &before, ..rule.clone() })?;
         }
+
         self.set_copied(name, &key, after);
         let operations = &before - &self.copied(&key);
         self.change_access(AccessChange::Withdraw(Acl { operations, ..rule })).map(drop)
@@ -62,7 +65,8 @@ impl Catalogue {
 
     /// An operator has granted `rule`, so no mirror may withdraw it.
     pub(crate) fn take_over_rule(&mut self, rule: &Acl) {
-        let (key, mirrors) = (rule.key(), self.mirrors.by_name.clone());
+        let key = rule.key();
+        let mirrors = self.mirrors.by_name.clone();
         for (name, mirror) in &mirrors {
             if let Some(copied) = mirror.rules.get(&key) {
                 self.set_copied(name, &key, copied - &rule.operations);

@@ -67,7 +67,8 @@ fn mirroring() -> Catalogue {
 
 #[track_caller]
 fn refuses(catalogue: &mut Catalogue, command: MetaCommand, code: &str) {
-    let (before, outcome) = (catalogue.clone(), catalogue.apply(command));
+    let before = catalogue.clone();
+    let outcome = catalogue.apply(command);
     assert!(matches!(&outcome, Outcome::Refused(why) if why.to_string().starts_with(code)), "{outcome:?}");
     assert_eq!(*catalogue, before);
 }
@@ -78,6 +79,7 @@ fn clients_and_other_mirrors_leave_the_names_of_a_mirror_alone() {
     assert!(matches!(create(&mut catalogue, creation("organs", 1)), Err(Refusal::Mirror { .. })));
     created(&mut catalogue, "organ", 1);
     refuses(&mut catalogue, configure(Setting::RetentionMs, 1), "E1826");
+
     let change = ChannelChange::Partitions { count: 2 };
     refuses(&mut catalogue, MetaCommand::ChangeChannel { generation: ORDERS, change }, "E1826");
     assert_eq!(catalogue.apply(configure(Setting::LocalRetentionMs, 1)), Outcome::Noted);
@@ -85,6 +87,7 @@ fn clients_and_other_mirrors_leave_the_names_of_a_mirror_alone() {
     {
         assert_eq!(catalogue.check_new_mirror("new", &spec(pattern)).is_ok(), is_free, "{pattern}");
     }
+
     assert!(delete(&mut catalogue, ORDERS).is_err());
     catalogue.apply(of_mirror(MirrorChange::NoteHalted(vec![ORDERS])));
     assert_eq!(delete(&mut catalogue, ORDERS), Ok(()));
@@ -106,6 +109,7 @@ fn a_failover_leaves_its_gap_also_in_a_log_that_has_not_learnt_of_its_mirror() {
     for command in [follow(Vec::new()), add("orders"), fail_over(true), fail_over(true)] {
         world.apply_meta(Command::Meta(command));
     }
+
     refuses(&mut Catalogue::clone(&world.machines.catalogue()), of_mirror(MirrorChange::Delete), "E1828");
     world.reconcile();
     let catalogue = world.machines.catalogue();
@@ -118,10 +122,12 @@ fn a_failover_leaves_its_gap_also_in_a_log_that_has_not_learnt_of_its_mirror() {
     for command in [of_mirror(MirrorChange::Delete), configure(Setting::ReadOnly, 1)] {
         world.apply_meta(Command::Meta(command));
     }
+
     world.reconcile();
     let revision = world.machines.catalogue().mode_revision(ORDERS);
     let adopted = AdoptedChannel { generation: ORDERS, revision, topic: ChannelUuid(7), epoch_base: 0 };
     world.apply_meta(Command::Meta(follow(vec![adopted])));
+
     let MetaCommand::ChangeMirror { name, change, .. } = fail_over(true).plain().clone() else { panic!() };
     world.apply_meta(Command::Meta(MetaCommand::ChangeMirror { name, id: 2, change }));
     world.reconcile();
@@ -136,6 +142,7 @@ fn neither_a_report_nor_an_adoption_counts_after_the_channel_was_writable_again(
         assert!(!world.machines.catalogue().is_read_only_everywhere(ORDERS));
         world.reconcile();
     }
+
     let mut catalogue = Catalogue::clone(&world.machines.catalogue());
     assert!(catalogue.is_read_only_everywhere(ORDERS));
     assert!(matches!(world.apply(plain(1, 1, 9)), Outcome::Refused(_)));
@@ -151,7 +158,8 @@ fn neither_a_report_nor_an_adoption_counts_after_the_channel_was_writable_again(
 
 #[test]
 fn a_recovery_pauses_mirrors_and_passes_the_revisions_that_it_has_lost() {
-    let (mut recovered, mut lost) = (mirroring(), mirroring());
+    let mut recovered = mirroring();
+    let mut lost = mirroring();
     lost.apply(of_mirror(MirrorChange::Delete));
     assert_eq!(lost.mode_of(ORDERS), LogMode::ReadOnly);
     recovered.recover_on(NodeId(0), Incarnation(1), None, &BTreeMap::new());
@@ -163,8 +171,8 @@ fn a_recovery_pauses_mirrors_and_passes_the_revisions_that_it_has_lost() {
 fn the_mirrors_of_a_catalogue_have_golden_bytes() {
     let mut catalogue = mirroring();
     catalogue.apply(fail_over(true));
-    let (bytes, golden) =
-        (catalogue.encode(), include_bytes!("../../testdata/format-2/catalogue-mirrors.bin"));
+    let bytes = catalogue.encode();
+    let golden = include_bytes!("../../testdata/format-2/catalogue-mirrors.bin");
     assert!(bytes.starts_with(&[9, 0]) && bytes.ends_with(golden), "{bytes:?}");
     assert_eq!(Catalogue::decode(&bytes), Ok(catalogue));
 }
@@ -178,10 +186,12 @@ fn a_rebuilt_checkpoint_gets_mode_and_cutover_from_the_catalogue() {
         follow_modes(&mut checkpoint, &world.machines.catalogue()).unwrap();
         Positions::decode(&checkpoint.state).unwrap().marks.remove(&log(1)).unwrap().mirror
     };
+
     let mut world = World::new(1);
     for command in [follow(Vec::new()), add("orders")] {
         world.apply_meta(Command::Meta(command));
     }
+
     world.reconcile();
     let batches = batch_bytes(-1, -1, -1, 3);
     world.apply(Command::Mirror { log: log(1), append_time: TimestampMs(5), copy: Box::default(), batches });
@@ -210,6 +220,7 @@ fn a_log_gets_a_mode_again_that_it_has_reported_and_lost() {
     for command in [follow(Vec::new()), add("orders")] {
         world.apply_meta(Command::Meta(command));
     }
+
     world.reconcile();
     world.apply_meta(Command::Meta(fail_over(true)));
     let revision = world.machines.catalogue().mode_revision(ORDERS);

@@ -45,7 +45,8 @@ impl Filter {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (name, values) = text.split_once('=')?;
-        let (name, values) = (name.trim(), values.split(',').map(str::trim).collect::<Vec<_>>());
+        let name = name.trim();
+        let values = values.split(',').map(str::trim).collect::<Vec<_>>();
         (!name.is_empty() && !values.contains(&"")).then(|| Self::of(name, &values))
     }
 
@@ -110,8 +111,8 @@ impl Queue {
             self.filters.applied.insert(record.offset, filter.cloned());
         }
         if skips {
-            (self.progress.next, self.progress.filtered) =
-                (record.offset.plus(1), self.progress.filtered + 1);
+            self.progress.next = record.offset.plus(1);
+            self.progress.filtered = self.progress.filtered + 1;
         }
         skips
     }
@@ -119,7 +120,8 @@ impl Queue {
     /// Holds the records that `other` skips below `end`, as far as this queue has begun behind them. Returns `false`, and
     /// changes nothing, if delayed records leave no space in its history.
     pub fn hold_skipped(&mut self, other: &FilterHistory, end: Offset) -> bool {
-        let (own, end) = (std::mem::take(&mut self.filters), end.min(self.progress.unseen.1));
+        let own = std::mem::take(&mut self.filters);
+        let end = end.min(self.progress.unseen.1);
         let starts = own.applied.keys().chain(other.applied.keys()).copied().chain([end]);
         for start in starts.collect::<BTreeSet<_>>() {
             let filter = Filter::narrowed(own.at(start), other.at(start).filter(|_| start < end));
@@ -127,6 +129,7 @@ impl Queue {
                 self.filters.applied.insert(start, filter);
             }
         }
+
         self.shorten_history(FILTERS_MAX);
         let fits = self.filters.applied.len() <= FILTERS_MAX;
         if !fits {
@@ -161,6 +164,7 @@ impl Queue {
         if self.filters.start().is_none_or(|start| start >= end) {
             return;
         }
+
         let current = self.filters.at(end).filter(|_| end < self.progress.next).cloned();
         self.filters.applied.retain(|start, _| *start > end);
         self.filters.applied.extend(current.map(|filter| (end, Some(filter))));
@@ -203,7 +207,8 @@ mod tests {
 
     #[test]
     fn a_queue_holds_the_skipped_records_of_another_only_before_its_own_start() {
-        let (other, mut heir) = (after_changes(200), Queue::at(Offset(199), TimestampMs::ZERO));
+        let other = after_changes(200);
+        let mut heir = Queue::at(Offset(199), TimestampMs::ZERO);
         assert!(!heir.apply_filter(None, &record(199, b'a')));
         heir.progress.next = Offset(200);
         assert!(heir.apply_filter(Filter::parse("t=a").as_ref(), &record(200, b'b')));
@@ -215,12 +220,14 @@ mod tests {
 
     #[test]
     fn the_filters_of_delayed_records_stay_as_they_are() {
-        let (mut queue, time) = (after_changes(64), TimestampMs(9));
+        let mut queue = after_changes(64);
+        let time = TimestampMs(9);
         queue
             .spans
             .insert(Offset(0), Span { end: Offset(64), lowest: time, last: (time, Offset(63)), count: 2 });
         queue.release_skipped(Offset(10));
         assert!(!queue.can_apply(None) && queue.can_apply(Filter::parse("t=b,c").as_ref()));
+
         queue.spans.clear();
         assert!(queue.can_apply(None));
         for (end, start) in [(10, Some(Offset(10))), (64, None)] {

@@ -199,6 +199,7 @@ impl Queue {
             span.end = span.end.min(end);
             span.count = span.count.min(span.end.get().saturating_sub(start.get()));
         }
+
         let mut left = end.get().saturating_sub(self.kept());
         let Progress { next, unseen, accepted, discarded, removed, skipped, filtered, .. } =
             &mut self.progress;
@@ -206,7 +207,10 @@ impl Queue {
             *count = left.min(*count);
             left -= *count;
         }
-        (*next, *skipped, *unseen) = (end, *skipped + left, (unseen.0.min(end), unseen.1.min(end)));
+
+        *next = end;
+        *skipped = *skipped + left;
+        *unseen = (unseen.0.min(end), unseen.1.min(end));
     }
 
     /// The queue for another cluster. Its locks end without a failure. `log_here` names the copy of a log with letters.
@@ -216,11 +220,12 @@ impl Queue {
         let reports = std::mem::take(&mut self.reports);
         for (offset, mut record) in self.records.clone() {
             if matches!(record.state, RecordState::Locked(_)) {
-                (record.state, self.progress.wake) =
-                    (RecordState::Waiting(TimestampMs::ZERO), TimestampMs::ZERO);
+                record.state = RecordState::Waiting(TimestampMs::ZERO);
+                self.progress.wake = TimestampMs::ZERO;
             }
             self.set(offset, Some(Unfinished { copy: here(record.copy), ..record }));
         }
+
         for dead in self.dead_letters.values_mut() {
             dead.letter = here(dead.letter);
             dead.has_copy &= dead.letter.is_some();
@@ -258,17 +263,23 @@ impl Queue {
     /// The weight after `change`. `None` if it breaks a rule of a queue whose log ends at `end`.
     pub(super) fn weight_after(&self, change: &QueueChange, end: Offset) -> Option<Weight> {
         let mut reports = self.reports.len();
-        let (next, mut records, mut changed, mut from) =
-            (change.progress.next, self.records.len(), 0, Offset::ZERO);
+        let next = change.progress.next;
+        let mut records = self.records.len();
+        let mut changed = 0;
+        let mut from = Offset::ZERO;
+
         for (range, record) in &change.records {
             if range.start < from || range.is_empty() || range.end > next {
                 return None;
             }
+
             let count = usize::try_from(range.end.get() - range.start.get()).ok()?;
             changed = count.checked_add(changed).filter(|changed| *changed <= CHANGED_MAX)?;
             records = records + record.map_or(0, |_| count) - self.records.range(range.clone()).count();
-            (reports, from) = (reports - self.reports.range(range.clone()).count(), range.end);
+            reports = reports - self.reports.range(range.clone()).count();
+            from = range.end;
         }
+
         let is_dead = |offset: &Offset| {
             let place = change.records.partition_point(|(range, _)| range.end <= *offset);
             matches!(change.records.get(place), Some((range, Some(Unfinished { state: RecordState::Dead(_), .. })))
@@ -278,8 +289,8 @@ impl Queue {
             && change.progress.mark >= self.progress.mark
             && change.reports.keys().all(is_dead)
             && change.dead_letters.keys().all(|offset| *offset < next);
-        let (spans, dead) =
-            (len_after(&self.spans, &change.spans), len_after(&self.dead_letters, &change.dead_letters));
+        let spans = len_after(&self.spans, &change.spans);
+        let dead = len_after(&self.dead_letters, &change.dead_letters);
         let filters = change.filters.as_ref().unwrap_or(&self.filters).applied.len();
         let sizes = [records, spans, reports + change.reports.len(), dead, filters];
         let limits = [UNFINISHED_MAX, SPANS_MAX, REPORTS_MAX, DEAD_LETTERS_MAX, FILTERS_MAX];
@@ -287,12 +298,14 @@ impl Queue {
     }
 
     pub(super) fn change(&mut self, at: RaftIndex, change: QueueChange) {
-        (self.revision, self.progress) = (at, change.progress);
+        self.revision = at;
+        self.progress = change.progress;
         for (range, record) in change.records {
             for offset in range.start.get()..range.end.get() {
                 self.set(Offset(offset), record);
             }
         }
+
         update(&mut self.spans, change.spans);
         update(&mut self.dead_letters, change.dead_letters);
         self.reports.extend(change.reports);
@@ -330,8 +343,11 @@ impl Field for Queue {
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
         let mut queue = Self::at(Offset::ZERO, TimestampMs::ZERO);
-        (queue.revision, queue.progress) = (from.get("revision")?, from.get("progress")?);
-        (queue.spans, queue.outbox) = (from.map("spans", SPANS_MAX)?, from.get("outbox")?);
+        queue.revision = from.get("revision")?;
+        queue.progress = from.get("progress")?;
+        queue.spans = from.map("spans", SPANS_MAX)?;
+        queue.outbox = from.get("outbox")?;
+
         for (offset, record) in from.map("records", UNFINISHED_MAX)? {
             if offset >= queue.progress.next {
                 return Err(MalformedField {
@@ -341,6 +357,7 @@ impl Field for Queue {
             }
             queue.set(offset, Some(record));
         }
+
         queue.dead_letters = from.map("dead letters", DEAD_LETTERS_MAX)?;
         queue.reports = from.map("reports", REPORTS_MAX)?;
         queue.filters = from.get("filters")?;

@@ -137,12 +137,14 @@ impl ShareGroups {
             self.owners.remove_mut(&old.queue);
             self.by_channel.remove_mut(&(channel.clone(), old.queue));
         }
+
         for (channel, new) in
             group.channels.iter().filter(|(channel, _)| !before.channels.contains_key(*channel))
         {
             self.owners.insert_mut(new.queue, name.to_owned());
             self.by_channel.insert_mut((channel.clone(), new.queue), ());
         }
+
         if let Some(old) = before.target() {
             self.by_target.remove_mut(&(old.clone(), name.to_owned()));
         }
@@ -167,8 +169,8 @@ impl Field for ShareGroups {
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         let mut all = Self::default();
         for (name, group) in from.map::<String, ShareGroup>(field, SHARE_GROUPS_MAX)? {
-            let (expected, is_empty) =
-                (all.subscriptions() + group.channels.len(), group == ShareGroup::default());
+            let expected = all.subscriptions() + group.channels.len();
+            let is_empty = group == ShareGroup::default();
             all.put(&name, group);
             if is_empty || all.subscriptions() != expected {
                 return Err(MalformedField {
@@ -223,6 +225,7 @@ impl Catalogue {
                 if is_full || group.channels.len() >= GROUP_SUBSCRIPTIONS_MAX {
                     return Err(QueueRefusal::TooManyGroups.into());
                 }
+
                 let queue = QueueId(self.next_producer.get().unsigned_abs());
                 self.mint_producer()?;
                 group.channels.insert(channel, Subscription { queue, is_active: false, tenant });
@@ -241,6 +244,7 @@ impl Catalogue {
                 }
             }
         }
+
         self.share_groups.put(name, group);
         Ok(Outcome::Noted)
     }
@@ -258,6 +262,7 @@ mod tests {
         let subscribe = || ShareChange::Subscribe { channel: "jobs".to_owned(), tenant: Owner(9) };
         let activate = |queue| ShareChange::Activate { channel: "jobs".to_owned(), queue };
         let delete = || ShareChange::Delete { queues: vec![QueueId(1)], with_group: true };
+
         // The last three are late repetitions.
         for change in [
             subscribe(),
@@ -270,6 +275,7 @@ mod tests {
         ] {
             assert_eq!(catalogue.change_share_group("mail", change), Ok(Outcome::Noted));
         }
+
         assert_eq!([1, 2, 3].map(|queue| catalogue.has_deleted(QueueId(queue))), [true, false, false]);
         assert!(catalogue.share_groups().of_channel("jobs").eq([QueueId(2)]));
         let bytes = catalogue.encode();

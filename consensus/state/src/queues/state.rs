@@ -117,6 +117,7 @@ impl Queues {
         if replaces && existing().any(|known| known.counts().locked + known.counts().dead > 0) {
             return Err(QueueRefusal::InUse);
         }
+
         let new = starts.len() - existing().count();
         if new > 0
             && (self.all.len() + new > OPENED_MAX
@@ -124,14 +125,19 @@ impl Queues {
         {
             return Err(QueueRefusal::Full);
         }
+
         for (log, Opening { unseen, goal_sum }) in starts {
             let key = QueueKey { log, queue };
             if !replaces && self.all.contains_key(&key) {
                 continue;
             }
+
             let mut new = Queue::at(unseen.end, time);
-            (new.revision, new.progress.is_used) = (at, replaces);
-            (new.progress.unseen, new.progress.goal_sum) = ((unseen.start, unseen.end), goal_sum);
+            new.revision = at;
+            new.progress.is_used = replaces;
+            new.progress.unseen = (unseen.start, unseen.end);
+            new.progress.goal_sum = goal_sum;
+
             let reached = self.all.get(&key).map_or(Offset::ZERO, |old| old.progress.next);
             let finished = self.all.get(&key).map_or(Offset::ZERO, Queue::start);
             if let Some(old) = self.take(key) {
@@ -143,11 +149,14 @@ impl Queues {
                     let first = old.progress.unseen.1.min(unseen.end);
                     new.progress.unseen = (first, first);
                 }
+
                 new.filters = old.filters;
                 // The queue delivers the records of later dead letters again.
-                (new.dead_letters, new.progress.tenant) = (old.dead_letters, old.progress.tenant);
+                new.dead_letters = old.dead_letters;
+                new.progress.tenant = old.progress.tenant;
                 new.truncate(unseen.end);
             }
+
             if replaces {
                 // It has no delayed record, so its history has space.
                 new.hold_skipped(&FilterHistory { applied: [(reached, filter.cloned())].into() }, unseen.end);
@@ -166,6 +175,7 @@ impl Queues {
         if old.filters.start().is_none() {
             return;
         }
+
         let key = QueueKey::of_forgotten(log);
         let earlier = self.take(key);
         let end = earlier.as_ref().map_or(Offset::ZERO, |queue| queue.progress.next).max(old.progress.next);
@@ -186,9 +196,11 @@ impl Queues {
         let last = self.of_log(key.log).map(|(key, queue)| (queue.progress.unseen.1, *key)).max();
         let Some((_, heir_key)) = last.filter(|(start, _)| first < *start) else { return };
         let Some(mut heir) = self.take(heir_key) else { return };
+
         if heir.hold_skipped(&forgotten.filters, forgotten.progress.next) {
             // Neither a decision for its earlier state nor a restore may undo that.
-            (heir.revision, heir.progress.is_used) = (at, true);
+            heir.revision = at;
+            heir.progress.is_used = true;
         } else {
             // It holds them until the deletion is repeated.
             self.put(key, Some(forgotten));
@@ -203,11 +215,13 @@ impl Queues {
         change: QueueChange,
         end: Option<Offset>,
     ) -> Result<(), QueueRefusal> {
-        let (known, new) = (self.all.get(&key), Queue::at(Offset::ZERO, TimestampMs::ZERO));
+        let known = self.all.get(&key);
+        let new = Queue::at(Offset::ZERO, TimestampMs::ZERO);
         let is_current = known.unwrap_or(&new).revision == change.revision || seeded!(IgnoreRevision);
         let end = end.filter(|_| is_current).ok_or(QueueRefusal::Stale)?;
         let after = known.unwrap_or(&new).weight_after(&change, end).ok_or(QueueRefusal::Invalid)?;
         self.admit(known, change.progress.tenant, after, |left| left / 4 * 3)?;
+
         let mut queue = self.take(key).unwrap_or(new);
         queue.change(at, change);
         self.put(key, Some(queue));
@@ -221,10 +235,12 @@ impl Queues {
         change: QueueChange,
         end: Option<Offset>,
     ) -> Result<(), QueueRefusal> {
-        let (known, mut queue) = (self.all.get(&key), Queue::at(Offset::ZERO, TimestampMs::ZERO));
+        let known = self.all.get(&key);
+        let mut queue = Queue::at(Offset::ZERO, TimestampMs::ZERO);
         if known.is_some_and(|known| known.progress.is_used) {
             return Err(QueueRefusal::InUse);
         }
+
         let after =
             queue.weight_after(&change, end.ok_or(QueueRefusal::Stale)?).ok_or(QueueRefusal::Invalid)?;
         self.admit(known, change.progress.tenant, after, |left| left)?;
@@ -260,7 +276,8 @@ impl Queues {
 
     fn take(&mut self, key: QueueKey) -> Option<Queue> {
         let queue = self.all.remove(&key)?;
-        let (tenant, weight) = (queue.progress.tenant, queue.weight());
+        let tenant = queue.progress.tenant;
+        let weight = queue.weight();
         let left = self.tenants.remove(&tenant).unwrap_or_default() - weight;
         self.tenants.extend((left != Weight::default()).then_some((tenant, left)));
         self.weight = self.weight - weight;
@@ -270,7 +287,8 @@ impl Queues {
     fn put(&mut self, key: QueueKey, queue: Option<Queue>) {
         self.take(key);
         let Some(queue) = queue else { return };
-        let (tenant, weight) = (queue.progress.tenant, queue.weight());
+        let tenant = queue.progress.tenant;
+        let weight = queue.weight();
         self.tenants.insert(tenant, self.weight_of(tenant) + weight);
         self.weight = self.weight + weight;
         self.all.insert(key, queue);
@@ -290,7 +308,8 @@ impl Queues {
         for (key, queue) in &mut self.all {
             queue.truncate(end_of(key.log).unwrap_or(queue.progress.next));
             if let Some(outbox) = &mut queue.outbox {
-                (outbox.producer, outbox.offsets) = (ProducerId::ZERO, Vec::new());
+                outbox.producer = ProducerId::ZERO;
+                outbox.offsets = Vec::new();
             }
         }
         self.retain(|_| true);
@@ -352,8 +371,9 @@ mod tests {
             batch_max: None,
             copy: None,
         });
-        let (progress, records) =
-            (Progress::at(Offset(next), TIME), vec![(Offset(from)..Offset(next), record)]);
+
+        let progress = Progress::at(Offset(next), TIME);
+        let records = vec![(Offset(from)..Offset(next), record)];
         let nothing = Queue::at(Offset::ZERO, TIME).into_change();
         let change = QueueChange { revision: RaftIndex(revision), progress, records, ..nothing };
         QueueCommand::Change { key: KEY, change: Box::new(change) }
@@ -364,6 +384,7 @@ mod tests {
         let mut queues = Queues::default();
         apply(&mut queues, 1, open(10, false));
         apply(&mut queues, 2, change(1, 10, 12, Some(LOCKED)));
+
         let before = queues.clone();
         let refused = [
             (change(1, 10, 12, None), QueueRefusal::Stale),
@@ -373,10 +394,12 @@ mod tests {
             (change(2, 12, 12 + 65_535, Some(LOCKED)), QueueRefusal::Invalid),
             (open(0, true), QueueRefusal::InUse),
         ];
+
         for (command, refusal) in refused {
             assert_eq!(apply(&mut queues, 3, command), refusal.into());
             assert_eq!(queues, before);
         }
+
         apply(&mut queues, 3, open(50, false));
         assert_eq!(queues, before, "a repeated opening moves no queue");
         apply(&mut queues, 4, change(2, 10, 12, None));
@@ -450,6 +473,7 @@ mod tests {
             time: TIME,
             filter: None,
         };
+
         let delete = || QueueCommand::Delete { keys: vec![KEY] };
         for (commands, held) in [
             (vec![delete(), open_other(20, false)], Some(Offset(5))),
@@ -465,6 +489,7 @@ mod tests {
                 queues =
                     DataState::decode(&DataState { queues, ..DataState::default() }.encode()).unwrap().queues;
             }
+
             let holds: Vec<_> =
                 queues.of_log(KEY.log).map(|(key, queue)| (*key, queue.filters.start())).collect();
             assert_eq!(holds, [(other, held)]);
@@ -495,7 +520,8 @@ mod tests {
 
     #[test]
     fn the_bytes_of_queues_in_a_checkpoint_never_change() {
-        let (queues, golden) = (with_dead_records(), include_bytes!("../../testdata/format-2/queues.bin"));
+        let queues = with_dead_records();
+        let golden = include_bytes!("../../testdata/format-2/queues.bin");
         let state = DataState { queues, ..DataState::default() };
         let bytes = state.encode();
         assert!(bytes.starts_with(&[3, 0]) && bytes.ends_with(golden));

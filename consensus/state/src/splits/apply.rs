@@ -58,17 +58,21 @@ impl DataMachine {
         if plan.child <= self.splits.all.last().map_or(self.group, |last| last.plan.child) {
             return Ok(Outcome::Noted);
         }
+
         self.flush_buffers(at.index)?;
         plan.logs.retain(|log| self.is_open(*log));
         let voters = members.replicas.iter().filter(|(replica, _)| members.voters.contains(replica));
         let voters: BTreeMap<_, _> = voters.copied().collect();
+
         // Readers learn of the split before they can miss anything.
         let split = Split { plan: plan.clone(), entry: at, voters: voters.clone() };
         Arc::make_mut(&mut self.splits).all.push(split);
         self.readers.publish_splits(self.group, Arc::clone(&self.splits));
+
         let (mut logs, mut syncs) = self.checkpoint();
         logs.retain(|log| plan.logs.contains(&log.log));
         syncs.retain(|(log, sync)| plan.logs.contains(log) && !sync.is_empty());
+
         let checkpoint = Checkpoint {
             group: plan.child,
             applied: first_entry(at),
@@ -78,6 +82,7 @@ impl DataMachine {
             logs,
             state: self.split_off(at, &plan.logs)?.encode().into(),
         };
+
         let pin = self.engine.pin_checkpoint(&checkpoint);
         let unstored = Unstored { checkpoint, syncs, _pin: pin };
         self.children.push(FirstCheckpoint(Arc::new(Mutex::new(Some(unstored)))));
@@ -90,6 +95,7 @@ impl DataMachine {
         for log in logs {
             self.release(at, *log)?;
         }
+
         self.queues.change(|queues| queues.retain(|log| !logs.contains(&log)));
         self.keys.retain(|log| !logs.contains(&log));
         self.transactions.change(|kept| drop(kept.participant.split_off(logs)));

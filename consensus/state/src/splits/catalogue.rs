@@ -91,6 +91,7 @@ impl Catalogue {
         if self.groups_left() == 0 {
             return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
         }
+
         let is_open = |log: &LogId| {
             self.channel_of(log.generation).is_some_and(|channel| {
                 channel.state == ChannelState::Active
@@ -98,11 +99,13 @@ impl Catalogue {
                     && !channel.pending_reports.contains(&group)
             })
         };
+
         let has_reported = self.group(group).is_some_and(|placement| placement.reported.is_some());
         let is_ready = has_reported && !self.is_splitting(group) && !self.is_group_lost(group);
         if !is_ready || plan.logs.is_empty() || !plan.logs.iter().all(is_open) {
             return Err(Refusal::CannotSplit { group });
         }
+
         self.next_group = GroupId(next_id(plan.child.get(), "group ids")?);
         self.lineage.planned.insert(group, plan);
         Ok(Outcome::Noted)
@@ -114,18 +117,21 @@ impl Catalogue {
         if self.groups.contains_key(&child) {
             return Ok(Outcome::Noted);
         }
+
         let parent = self.groups.get(&group).filter(|_| GroupId::META < group && group < child);
         let placement = self.placement_of_child(group, parent.ok_or(Refusal::UnknownGroup { group })?, split);
         let is_planned = self.planned_split(group).is_some_and(|plan| plan.child == child);
         if !is_planned && self.groups_left() == 0 {
             return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
         }
+
         let last_voter = split.voters.keys().next_back().map_or(0, |voter| voter.get());
-        let (next_group, next_replica) =
-            (next_id(child.get(), "group ids")?, next_id(last_voter, "replica ids")?);
+        let next_group = next_id(child.get(), "group ids")?;
+        let next_replica = next_id(last_voter, "replica ids")?;
         self.next_group = self.next_group.max(GroupId(next_group));
         self.next_replica = self.next_replica.max(ReplicaId(next_replica));
         self.lineage.planned.retain(|_, plan| plan.child != child);
+
         let later_replicas = self.next_replica;
         self.lineage.parents.insert(child, Parent { group, entry: split.entry, later_replicas });
         self.groups.insert(child, placement);
@@ -133,6 +139,7 @@ impl Catalogue {
         if let Some(leader) = self.chosen_leader(group) {
             self.prefer_leaders([(child, leader)].into());
         }
+
         for log in &split.plan.logs {
             self.move_log(*log, group, child);
         }
@@ -149,6 +156,7 @@ impl Catalogue {
             replicas
                 .extend(parent.on(replica.node).filter(|_| is_lost).map(|(id, successor)| (id, *successor)));
         }
+
         let voters = split.voters.keys().copied().collect();
         let reported =
             ReportedMembers { index: split.entry.index, voters, outgoing: Vec::new(), learners: Vec::new() };
@@ -159,6 +167,7 @@ impl Catalogue {
             replicas,
             reported: Some(reported),
         };
+
         if placement.replicas.is_empty() {
             placement.abandon();
         }
@@ -173,6 +182,7 @@ impl Catalogue {
         *group = child;
         self.load.entry(parent).and_modify(|logs| *logs -= 1);
         self.load.entry(child).and_modify(|logs| *logs += 1);
+
         if channel.pending_reports.contains(&parent) {
             channel.pending_reports.insert(child);
             self.pending_reports.entry(child).or_default().insert(log.generation);
@@ -212,8 +222,8 @@ mod tests {
     fn the_splits_of_a_data_group_have_golden_bytes() {
         let all = vec![Split { plan: plan(), entry: ENTRY, voters: [(ReplicaId(1), NodeId(4))].into() }];
         let state = DataState { splits: Splits { all }, ..DataState::default() };
-        let (bytes, golden) =
-            (state.encode(), include_bytes!("../../testdata/format-2/data-machine-splits.bin"));
+        let bytes = state.encode();
+        let golden = include_bytes!("../../testdata/format-2/data-machine-splits.bin");
         assert!(bytes.starts_with(&[5, 0]) && bytes.ends_with(golden), "{bytes:?}");
         assert_eq!(DataState::decode(&bytes), Ok(state));
     }
@@ -224,8 +234,9 @@ mod tests {
         let parent = Parent { group: GroupId(1), entry: ENTRY, later_replicas: ReplicaId(9) };
         catalogue.lineage =
             Lineage { planned: [(GroupId(1), plan())].into(), parents: [(GroupId(2), parent)].into() };
-        let (older, golden) =
-            (catalogue.encode(), include_bytes!("../../testdata/format-2/catalogue-splits.bin"));
+
+        let older = catalogue.encode();
+        let golden = include_bytes!("../../testdata/format-2/catalogue-splits.bin");
         assert!(older.starts_with(&[6, 0]) && older.ends_with(golden), "{older:?}");
         assert_eq!(Catalogue::decode(&older).as_ref(), Ok(&catalogue));
 
@@ -240,8 +251,9 @@ mod tests {
             moving: [(GroupId(1), ReplicaId(3))].into(),
             replicas: [(Generation(2), 5)].into(),
         };
-        let (bytes, golden) =
-            (catalogue.encode(), include_bytes!("../../testdata/format-2/catalogue-balance.bin"));
+
+        let bytes = catalogue.encode();
+        let golden = include_bytes!("../../testdata/format-2/catalogue-balance.bin");
         assert_eq!(bytes, [[7_u8, 0].as_slice(), &older[2..], golden.as_slice()].concat());
         assert_eq!(Catalogue::decode(&bytes), Ok(catalogue));
     }

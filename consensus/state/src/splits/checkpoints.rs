@@ -36,6 +36,7 @@ pub fn split_checkpoint(parent: &mut Checkpoint, split: &Split) -> Result<Checkp
     let moved = state.clone().into_child(logs);
     drop(state.transactions.participant.split_off(logs));
     state.retain(|log| !logs.contains(&log));
+
     // Further logs are newer than the split, so the parent never had them.
     let plan = SplitPlan { logs: logs.iter().copied().take(LOGS_PER_ENTRY_MAX).collect(), ..split.plan };
     let place = state.splits.all.partition_point(|known| known.plan.child < plan.child);
@@ -88,6 +89,7 @@ impl Catalogue {
         if self.group(child.group).is_some() || child.members.is_empty() {
             return None;
         }
+
         let passed_on = splits_in(child).into_iter().flat_map(|split| split.plan.logs);
         let logs: BTreeSet<LogId> = child.logs.iter().map(|known| known.log).chain(passed_on).collect();
         let group = logs.iter().find_map(|log| self.channel_of(log.generation)?.group(log.partition))?;
@@ -96,6 +98,7 @@ impl Catalogue {
         if later.is_some_and(|parent| parent.logs.iter().any(|known| logs.contains(&known.log))) {
             return None;
         }
+
         let planned = self.planned_split(group).filter(|plan| plan.child == child.group);
         let replication = planned.map_or(self.group(group)?.replication, |plan| plan.replication);
         // A child that has run here waits for no checkpoint of its parent.

@@ -38,7 +38,8 @@ fn in_child(world: &mut World, command: Command) -> Outcome {
 
 #[test]
 fn a_child_continues_offsets_chains_and_producers_as_if_nothing_had_happened() {
-    let [mut split, mut whole] = [World::with_logs(2), World::with_logs(2)];
+    let mut split = World::with_logs(2);
+    let mut whole = World::with_logs(2);
     assert_eq!(split.apply(append(2, 7, 0, 0, 3)), whole.apply(append(2, 7, 0, 0, 3)));
     split_and_restart(&mut split);
     for command in [append(2, 7, 0, 0, 3), append(2, 7, 0, 3, 2), append(2, 7, 0, 9, 1)] {
@@ -70,6 +71,7 @@ fn a_parent_never_touches_a_log_that_it_has_given_away() {
             Outcome::Refused(Refusal::LogMoved { log: log(2), group: CHILD })
         );
     }
+
     world.machines.engine.remove_log_of(DATA_GROUP, log(2)).unwrap();
     assert_eq!(world.reader(2).read(Offset::ZERO, 1 << 20).unwrap().next, Offset(3));
     assert!(matches!(world.apply(plain(1, 1, 5)), Outcome::Appended { .. }));
@@ -77,15 +79,19 @@ fn a_parent_never_touches_a_log_that_it_has_given_away() {
 
 #[test]
 fn each_group_ends_its_own_part_of_an_open_transaction_and_knows_the_finished_ones() {
-    let (mut world, running, ended) = (World::with_logs(2), permit(7, 10), permit(8, 11));
+    let mut world = World::with_logs(2);
+    let running = permit(7, 10);
+    let ended = permit(8, 11);
     for generation in [1, 2] {
         world.apply(test_transactions::append(log(generation), &running, 0));
     }
+
     world.apply(finish(&ended, Aborted));
     split_and_restart(&mut world);
     let stable_ends = |world: &World| [1, 2].map(|generation| world.reader(generation).stable_end().get());
     world.apply(finish(&running, Committed));
     assert_eq!(stable_ends(&world), [2, 0]);
+
     in_child(&mut world, finish(&running, Committed));
     assert_eq!(stable_ends(&world), [2, 2]);
     let late = in_child(&mut world, test_transactions::append(log(2), &ended, 0));
@@ -98,6 +104,7 @@ fn the_split_of_a_checkpoint_gives_the_same_states_as_apply() {
     for generation in [1, 2] {
         world.apply(test_transactions::append(log(generation), &permit(7, 10), 0));
     }
+
     world.checkpoint();
     let mut parent = world.machines.unsynced_checkpoint(DATA_GROUP).unwrap();
     split_and_restart(&mut world);
@@ -107,7 +114,8 @@ fn the_split_of_a_checkpoint_gives_the_same_states_as_apply() {
 }
 
 fn members(group: GroupId, index: u64, voters: &[u64]) -> MetaCommand {
-    let (index, voters) = (RaftIndex(index), voters.iter().copied().map(ReplicaId).collect());
+    let index = RaftIndex(index);
+    let voters = voters.iter().copied().map(ReplicaId).collect();
     MetaCommand::ReportMembers { group, index, voters, outgoing: Vec::new(), learners: Vec::new() }
 }
 
@@ -115,14 +123,17 @@ fn members(group: GroupId, index: u64, voters: &[u64]) -> MetaCommand {
 fn planned() -> (Catalogue, Generation, MetaCommand) {
     let mut catalogue = Catalogue::genesis(&[DATA_GROUP], &[0, 1, 2].map(NodeId));
     let generation = created(&mut catalogue, "orders", 1);
-    let (group, plan) = (DATA_GROUP, plan([log(generation.get())]));
+    let group = DATA_GROUP;
+    let plan = plan([log(generation.get())]);
     catalogue.apply(members(group, 5, &[1, 2, 3]));
+
     let planning = MetaCommand::PlanSplit { group, plan: plan.clone() };
     assert_eq!(
         catalogue.apply(planning.clone()),
         Outcome::Refused(Refusal::CannotSplit { group }),
         "the log is not open"
     );
+
     opened(&mut catalogue, generation);
     assert_eq!(catalogue.apply(planning), Outcome::Noted);
     assert_eq!(Catalogue::decode(&catalogue.encode()).unwrap(), catalogue);
@@ -153,6 +164,7 @@ fn a_voter_that_leaves_the_parent_before_the_report_still_votes_in_the_child() {
     assert_eq!(catalogue.group(CHILD).unwrap().voters(), 3);
     assert_eq!(catalogue.genesis_of(CHILD, ReplicaId(3), NodeId(2)), None, "it never begins empty");
     assert!(catalogue.is_splitting(DATA_GROUP) && catalogue.is_splitting(CHILD));
+
     catalogue.apply(members(CHILD, 41, &[1, 2, 3]));
     catalogue.apply(report);
     assert!(!catalogue.is_splitting(DATA_GROUP) && !catalogue.is_splitting(CHILD));

@@ -90,16 +90,20 @@ impl DataMachine {
                 Ok(next) => next,
                 Err(refusal) => return Ok(refusal.into()),
             };
+
         if let Phase::Ending { joined, decision, .. } = &next.phase {
-            let (mut participants, decision) = (joined.participants(), *decision);
+            let mut participants = joined.participants();
+            let decision = *decision;
             if participants.remove(&self.group) {
                 self.finish(at, decision)?;
             }
+
             let has_moved = joined.logs.keys().any(|log| self.moved(*log).is_some());
             if participants.is_empty() && !has_moved {
                 next = next.done(decision.number);
             }
         }
+
         let outcome = Outcome::Transactional { producer: next.producer, open: next.phase.open() };
         self.transactions.change(|state| state.coordinator.put(at.index, id, next));
         Ok(outcome)
@@ -113,6 +117,7 @@ impl DataMachine {
             Some(part) if seeded!(FinishAnyNumber) => part.transaction.number,
             Some(_) | None => number,
         };
+
         if let Some(part) = part.filter(|part| part.transaction.number <= number) {
             let end = if part.transaction.number == number { decision.end } else { TransactionEnd::Aborted };
             for log in part.logs.into_keys() {
@@ -120,6 +125,7 @@ impl DataMachine {
             }
             self.consumers.finish(&part.consumers, producer, end);
         }
+
         self.transactions.change(|state| state.participant.finish(at.index, decision));
         Ok(())
     }
@@ -174,6 +180,7 @@ impl DataMachine {
         let stamp = AppendStamp { raft_index: at.index, append_time: time, leader_epoch, chain: None };
         let control =
             Candidate { batch: record.to_batch(time), stamp, owner: None, producer: None, resumes: false };
+
         opened.write(
             self.group,
             log,
@@ -206,13 +213,16 @@ impl DataMachine {
         resumes: Option<bool>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
-        let (at, time, transaction) = (append.at, append.append_time, &permit.transaction);
+        let at = append.at;
+        let time = append.append_time;
+        let transaction = &permit.transaction;
         let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
         let next = match judge(append, self.group, log, opened.writer.config(), Source::Transaction)? {
             Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
         let producer = transaction.producer;
+
         if next.producer.is_none_or(|own| (own.id, own.epoch) != (producer.id, producer.epoch)) {
             return Ok(TransactionRefusal::UnknownProducer.into());
         }
@@ -225,11 +235,13 @@ impl DataMachine {
         if let Some(refusal) = self.admit_permit(at, permit)? {
             return Ok(refusal.into());
         }
+
         let first_checksum = self.first_checksum(log, producer.id);
         if first_checksum.is_none() {
             // A restore has copied an open transaction of this producer.
             self.write_control(at, log, producer.id, TransactionEnd::Aborted, time)?;
         }
+
         let joined =
             self.transactions.read(|state| state.participant.part(transaction).map(|part| part.logs.len()));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(self.not_open(log)) };
@@ -243,6 +255,7 @@ impl DataMachine {
         {
             return Ok(known);
         }
+
         let checksum = permit.follows_abort.then(|| records_checksum(&next.batch));
         let outcome = self.append_one(log, next)?;
         self.transactions.change(|state| {
@@ -262,6 +275,7 @@ impl DataMachine {
         if let Some(refusal) = self.admit_permit(at, permit)? {
             return Ok(refusal.into());
         }
+
         let transaction = &permit.transaction;
         if let Err(refusal) = self.consumers.stage(at.index, &name, claim, transaction.producer.id, set) {
             return Ok(Outcome::Refused(refusal));
@@ -290,12 +304,15 @@ impl OpenedLog {
         if seeded!(AckAbortedDuplicate) {
             return Some(known);
         }
+
         let first = self.writer.transactions(|known| known.open().get(&producer.id).map(|open| open.first));
         let is_same = first_checksum.is_none_or(|checksum| checksum == records_checksum(&next.batch));
         if first.is_some_and(|first| first < base_offset || first == base_offset && is_same) {
             return Some(known);
         }
-        let (expected, found) = (producer.last_sequence().saturating_add(1), producer.first_sequence);
+
+        let expected = producer.last_sequence().saturating_add(1);
+        let found = producer.first_sequence;
         Some(Outcome::Refused(Refusal::OutOfOrderSequence { producer: producer.id, expected, found }))
     }
 }

@@ -129,7 +129,8 @@ impl Transactional {
     /// A new id. If its producer has named a `previous` run, it may repeat that request.
     fn new(spare: Option<ProducerId>, previous: Option<ProducerEpoch>, timeout_ms: u32) -> Next {
         let producer = ProducerEpoch { id: spare.ok_or(TransactionRefusal::NeedsProducerId)?, epoch: 0 };
-        let (aborted_in, active) = (Some(BTreeSet::new()), (0, RaftIndex::ZERO));
+        let aborted_in = Some(BTreeSet::new());
+        let active = (0, RaftIndex::ZERO);
         let phase = Phase::Idle;
         Ok(Self { owner: None, producer, previous, timeout_ms, phase, last: None, aborted_in, active })
     }
@@ -154,6 +155,7 @@ impl Transactional {
         if matches!(self.phase, Phase::Ending { .. }) {
             return Err(TransactionRefusal::Ending);
         }
+
         self.decide(TransactionEnd::Aborted, time);
         if seeded!(TellZombieEpoch) {
             return Ok(Self {
@@ -175,10 +177,12 @@ impl Transactional {
             Phase::Open { transaction, joined } => (transaction, joined),
             Phase::Ending { .. } => return Err(TransactionRefusal::Ending),
         };
+
         // A consumer group that has moved was lost, and its staged offsets with it. The commit must still find that out.
         if more.consumers.iter().any(|(name, now)| joined.consumers.get(name).is_some_and(|was| was != now)) {
             return Err(TransactionRefusal::Fenced);
         }
+
         joined.logs.extend(more.logs);
         joined.consumers.extend(more.consumers);
         if joined.count() > TRANSACTION_LOGS_MAX {
@@ -202,6 +206,7 @@ impl Transactional {
         if seeded!(RepeatAnyEnd) && open.is_none() && self.previous == Some(producer) {
             return Ok(self);
         }
+
         let rule =
             if seeded!(EndAnyNumber) && rule != EndRule::ByEpoch { EndRule::ByNumber(open) } else { rule };
         if rule == EndRule::ByEpoch
@@ -213,6 +218,7 @@ impl Transactional {
             let is_late = (end, self.last) == (TransactionEnd::Committed, Some(TransactionEnd::Aborted));
             return if is_late { Err(TransactionRefusal::Fenced) } else { repeated(self) };
         }
+
         self.check(producer)?;
         match (rule, open) {
             (EndRule::ByNumber(_), None) => repeated(self),
@@ -250,16 +256,19 @@ impl Transactional {
     /// Decides the open transaction, if there is one.
     fn decide(&mut self, end: TransactionEnd, time: TimestampMs) {
         let Phase::Open { transaction, joined } = &mut self.phase else { return };
-        let (transaction, joined) = (transaction.clone(), std::mem::take(joined));
+        let transaction = transaction.clone();
+        let joined = std::mem::take(joined);
         if let Some(logs) = &mut self.aborted_in {
             match end {
                 TransactionEnd::Aborted => logs.extend(joined.logs.keys()),
                 TransactionEnd::Committed => logs.retain(|log| !joined.logs.contains_key(log)),
             }
         }
+
         self.aborted_in.take_if(|logs| logs.len() > TRANSACTION_LOGS_MAX);
         let decision = transaction.decision(end, time);
-        (self.phase, self.last) = (Phase::Ending { transaction, joined, decision }, Some(end));
+        self.phase = Phase::Ending { transaction, joined, decision };
+        self.last = Some(end);
     }
 
     fn with_next_epoch(self, spare: Option<ProducerId>) -> Next {
@@ -391,12 +400,14 @@ impl Coordinator {
         if may_be_fenced {
             return Err(TransactionRefusal::Fenced);
         }
+
         let new = Transactional::new(spare, named, timeout_ms)?;
         if !self.has_space(owner, new.bytes(id)) {
             for evicted in self.evictable(owner, new.bytes(id)).ok_or(TransactionRefusal::TooManyIds)? {
                 self.forget(&evicted);
             }
         }
+
         self.former.remove(id);
         Ok(new)
     }
@@ -408,7 +419,9 @@ impl Coordinator {
             // The current hour may just have begun.
             let is_free = |hour: u64| of.as_ref() == owner || hour.saturating_add(1) < self.hour;
             let mut idle = owned.idle.iter().take_while(|((hour, _), _)| is_free(*hour));
-            let (mut ids, mut freed) = (Vec::new(), 0);
+            let mut ids = Vec::new();
+            let mut freed = 0;
+
             while freed < bytes {
                 let (_, id) = idle.next()?;
                 freed += self.ids.get(id)?.bytes(id);
@@ -423,7 +436,8 @@ impl Coordinator {
     /// it back.
     pub(super) fn admit(&self, id: &str, next: Transactional) -> Next {
         let known = self.ids.get(id);
-        let (before, after) = (known.map_or(0, |known| known.busy_bytes(id)), next.busy_bytes(id));
+        let before = known.map_or(0, |known| known.busy_bytes(id));
+        let after = next.busy_bytes(id);
         let own = self.owners.get(&next.owner).map_or(0, |owned| owned.busy_bytes);
         let exceeds_share = next.owner.is_some()
             && next.phase.open().is_some()
@@ -431,6 +445,7 @@ impl Coordinator {
         if after > before && (exceeds_share || self.busy_bytes - before + after > COORDINATOR_BYTES_MAX) {
             return Err(TransactionRefusal::Full);
         }
+
         let commits =
             matches!(next.phase, Phase::Ending { decision, .. } if decision.end == TransactionEnd::Committed);
         if commits && !self.holds.is_empty() && known.is_some_and(|known| known.phase.open().is_some()) {
@@ -470,7 +485,8 @@ impl Coordinator {
     pub(crate) fn fence_all(&mut self) {
         self.former = FormerIds::default();
         for known in self.ids.values_mut() {
-            (known.producer.epoch, known.previous) = (i16::MAX, None);
+            known.producer.epoch = i16::MAX;
+            known.previous = None;
         }
     }
 
@@ -492,13 +508,16 @@ impl Coordinator {
     }
 
     fn insert(&mut self, id: String, state: Transactional) {
-        let (owned, bytes) = (self.owners.entry(state.owner.clone()).or_default(), state.bytes(&id));
-        (self.bytes, owned.bytes) = (self.bytes + bytes, owned.bytes + bytes);
+        let owned = self.owners.entry(state.owner.clone()).or_default();
+        let bytes = state.bytes(&id);
+        self.bytes = self.bytes + bytes;
+        owned.bytes = owned.bytes + bytes;
         if state.phase == Phase::Idle {
             owned.idle.insert(state.active, id.clone());
         } else {
             let bytes = state.busy_bytes(&id);
-            (self.busy_bytes, owned.busy_bytes) = (self.busy_bytes + bytes, owned.busy_bytes + bytes);
+            self.busy_bytes = self.busy_bytes + bytes;
+            owned.busy_bytes = owned.busy_bytes + bytes;
             self.busy.insert(id.clone());
         }
         self.ids.insert(id, state);
@@ -508,10 +527,13 @@ impl Coordinator {
         let state = self.ids.remove(id)?;
         let owned = self.owners.get_mut(&state.owner)?;
         let bytes = state.bytes(id);
-        (self.bytes, owned.bytes) = (self.bytes - bytes, owned.bytes - bytes);
+        self.bytes = self.bytes - bytes;
+        owned.bytes = owned.bytes - bytes;
+
         if self.busy.remove(id) {
             let bytes = state.busy_bytes(id);
-            (self.busy_bytes, owned.busy_bytes) = (self.busy_bytes - bytes, owned.busy_bytes - bytes);
+            self.busy_bytes = self.busy_bytes - bytes;
+            owned.busy_bytes = owned.busy_bytes - bytes;
         } else {
             owned.idle.remove(&state.active);
         }

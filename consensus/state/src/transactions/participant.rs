@@ -95,10 +95,12 @@ impl Participant {
         if self.part(transaction).is_some() {
             return Ok(None);
         }
+
         let other = self.parts.get(&transaction.producer.id).map(|part| &part.transaction);
         let finished = self.finished.get(&transaction.producer.id).map(|finished| finished.number);
         let finished = finished.filter(|_| !seeded!(AppendAfterFinish));
         let is_unconfirmed = self.may_have_forgotten(transaction) && permit.confirmed_at < self.dropped_at;
+
         // What a recovery has salvaged may belong to this very transaction. Its timer has the coordinator abort that.
         let is_salvaged = other.is_some_and(|other| other.coordinator == GroupId::META);
         let newest = finished.max(other.map(|other| other.number));
@@ -164,13 +166,15 @@ impl Participant {
         if let Some(known) = self.finished.insert(producer, Finished { coordinator, number, at }) {
             self.order.remove(&(known.at, producer));
         }
+
         self.order.insert((at, producer));
         if self.finished.len() > TableSizes::current().finished_kept
             && let Some((_, oldest)) = self.order.pop_first()
             && let Some(oldest) = self.finished.remove(&oldest)
         {
             let highest = self.dropped.entry(oldest.coordinator).or_default();
-            (*highest, self.dropped_at) = (oldest.number.max(*highest), oldest.at);
+            *highest = oldest.number.max(*highest);
+            self.dropped_at = oldest.at;
         }
     }
 }

@@ -59,6 +59,7 @@ pub(crate) fn refuse_old(catalogue: &Catalogue, version: u16, command: &MetaComm
     // even before the meta group has raised its own.
     let begun = catalogue.groups().map(|(_, placement)| placement.genesis_version).max();
     let needed = version.max(begun.unwrap_or(0));
-    let (node, known) = (record.node, record.apply_version_max);
+    let node = record.node;
+    let known = record.apply_version_max;
     (known < needed).then_some(Refusal::NodeTooOld { node, known, needed })
 }

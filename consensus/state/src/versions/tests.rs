@@ -30,11 +30,13 @@ fn a_group_of_old_rules_takes_no_new_command_until_all_nodes_support_it() {
     world.apply(open(1));
     let refused = Refusal::ApplyVersionTooLow { group: DATA_GROUP, current: 1, needed: TEST_APPLY_VERSION };
     assert_eq!(world.apply(new_command()), Outcome::Refused(refused));
+
     let raise = |world: &World| -> Vec<Command> {
         let proposals = world.machines.reconcile(&[DATA_GROUP].into());
         proposals.into_iter().map(|(_, command)| command).collect()
     };
     assert_eq!(raise(&world), [], "the node has not registered its version");
+
     world.register(1);
     assert_eq!(raise(&world), [], "the node supports only the old version");
     let too_new = |world: &World| refuse_new(&new_command(), || world.machines.catalogue());
@@ -42,12 +44,15 @@ fn a_group_of_old_rules_takes_no_new_command_until_all_nodes_support_it() {
         too_new(&world),
         Some(Refusal::UpgradeIncomplete { supported: 1, needed: TEST_APPLY_VERSION })
     );
+
     world.register(TEST_APPLY_VERSION);
     assert_eq!(too_new(&world), None);
     assert_eq!(raise(&world), [], "the meta group is first, so that no older node can join afterwards");
+
     let proposed = world.machines.reconcile(&[GroupId::META].into());
     assert_eq!(proposed, [(GroupId::META, Command::RaiseApplyVersion { version: TEST_APPLY_VERSION })]);
     world.apply_meta(proposed[0].1.clone());
+
     let proposed = raise(&world);
     assert_eq!(proposed, [Command::RaiseApplyVersion { version: TEST_APPLY_VERSION }]);
     let raised = Outcome::ApplyVersionRaised { version: TEST_APPLY_VERSION };
@@ -55,6 +60,7 @@ fn a_group_of_old_rules_takes_no_new_command_until_all_nodes_support_it() {
     assert_eq!(world.apply(Command::RaiseApplyVersion { version: 1 }), raised, "it never decreases");
     assert_eq!(raise(&world), []);
     assert_eq!(world.apply(new_command()), Outcome::CursorSet { offset: Offset(0) });
+
     world.checkpoint();
     world.crash_and_replay(Crash::ProcessOnly);
     assert_eq!(world.apply(new_command()), Outcome::CursorSet { offset: Offset(0) });
@@ -87,6 +93,7 @@ fn a_node_that_holds_to_older_rules_goes_no_further_than_an_older_release() {
     world.machines.reopen(GroupId::META).unwrap();
     world.machines.reopen(DATA_GROUP).unwrap();
     world.apply(open(1));
+
     for command in [new_command(), Command::RaiseApplyVersion { version: TEST_APPLY_VERSION }] {
         let task = world.next_task(command);
         let stopped = world.machines.apply(task).stopped;
@@ -113,7 +120,8 @@ fn unknown_rules_stop_apply() {
 fn a_rule_for_transactional_ids_waits_until_all_nodes_support_it() {
     let mut world = World::of_version(1, 1);
     let refusal = |world: &World, resource: &str| {
-        let (principal, resource) = ("user:alice".parse().unwrap(), resource.parse().unwrap());
+        let principal = "user:alice".parse().unwrap();
+        let resource = resource.parse().unwrap();
         let rule = tidelog_messages::access::Acl::allow(
             principal,
             resource,
@@ -122,6 +130,7 @@ fn a_rule_for_transactional_ids_waits_until_all_nodes_support_it() {
         let allow = MetaCommand::ChangeAccess(access::AccessChange::Allow(rule));
         refuse_new(&Command::Meta(allow), || world.machines.catalogue())
     };
+
     world.register(1);
     assert_eq!(refusal(&world, "channel:orders"), None);
     assert_eq!(

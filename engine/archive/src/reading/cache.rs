@@ -106,11 +106,13 @@ impl Cache {
             move |source| ArchiveError::Disk { path, action, source: Arc::new(source) }
         };
         storage.create_dir(&dir).map_err(failed("create"))?;
+
         for entry in storage.list(&dir).map_err(failed("list"))? {
             if entry.kind == EntryKind::File && entry.name.ends_with(SUFFIX) {
                 storage.remove(&dir.join(entry.name)).map_err(failed("empty"))?;
             }
         }
+
         let state = State {
             files: BTreeMap::new(),
             unread: LruCache::unbounded(),
@@ -183,11 +185,13 @@ impl Cache {
         let written = self.write(&path, bytes);
         let mut state = locked(&self.state);
         let was_failing = std::mem::replace(&mut state.is_failing, written.is_err());
+
         if written.is_ok() && state.ranges(segment, &(start..start + file.len)).is_empty() {
             state.files.insert((*segment, start), file);
             state.unread.put((*segment, start), ());
             return;
         }
+
         drop(state);
         if let Err(error) = written
             && !was_failing

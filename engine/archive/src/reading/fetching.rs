@@ -213,6 +213,7 @@ impl Fetcher {
             };
             drop(select_all(others).await);
         };
+
         let download = fetch.await;
         locked(&self.downloads).drop_finished();
         download
@@ -236,6 +237,7 @@ impl Fetcher {
             Some(after) => Part { segment: *after, manifest: None, range: 0..bytes },
             None => return,
         };
+
         let is_same =
             |queued: &Part| queued.segment == part.segment && queued.range.start == part.range.start;
         if downloads.queued.len() < QUEUED_MAX && !downloads.queued.iter().any(is_same) {
@@ -266,6 +268,7 @@ impl Fetcher {
                 begun.push(downloads.begin(&self.source, part));
             }
         }
+
         drop(downloads);
         poll_without_waiting(begun);
     }
@@ -302,6 +305,7 @@ impl Source {
         if let Some(manifest) = known {
             return Ok(manifest);
         }
+
         let manifest = Arc::new(self.archive.manifest(segment).await?);
         locked(&self.manifests).put(*segment, Arc::clone(&manifest));
         Ok(manifest)
@@ -319,6 +323,7 @@ impl Source {
             // The cached parts of this piece may be damaged.
             self.cache.remove(&segment, &range);
         }
+
         self.cache.put(&segment, start, &bytes);
         Ok(Download { start, bytes })
     }

@@ -170,11 +170,14 @@ impl Listings {
             }
             None => archive.segments(log).await?,
         };
+
         let mut known = locked(&self.known);
         let mut newest = known.get(&log).map(|known| known.listing.newest().clone()).unwrap_or_default();
         newest.retain(|segment, _| segments.binary_search(segment).is_ok());
+
         let listing = Arc::new(Listing { segments, newest: Mutex::new(newest) });
-        let (before, asked) = (before.map(|before| before.start), until.max(listing.end()));
+        let before = before.map(|before| before.start);
+        let asked = until.max(listing.end());
         known.put(log, CachedListing { listing: Arc::clone(&listing), before, asked, lacking: 0 });
         Ok(listing)
     }

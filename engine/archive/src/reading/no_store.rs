@@ -8,7 +8,8 @@ use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
 pub(super) struct NoStore;
 
 fn not_asked<'a, T: Send + 'a>(object: &str) -> Answer<'a, T> {
-    let (object, said) = (object.to_owned(), "it is not in the cache".to_owned());
+    let object = object.to_owned();
+    let said = "it is not in the cache".to_owned();
     Box::pin(std::future::ready(Err(ObjectError::Unavailable { object, said })))
 }
 

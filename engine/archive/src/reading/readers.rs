@@ -93,6 +93,7 @@ impl Readers {
         } else {
             self.others.put((log, ended.0), ended.1);
         }
+
         while self.sequential.peek_lru().is_some_and(|(_, (_, read))| self.reads - read >= READS_UNTIL_GONE) {
             self.sequential.pop_lru();
         }

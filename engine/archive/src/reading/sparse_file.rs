@@ -93,6 +93,7 @@ impl File for SparseFile {
         if end > self.manifest.len {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         let mut at = position.get();
         while at < end {
             let rest = buf.get_mut(narrow(at - position.get())..).unwrap_or_default();

@@ -40,6 +40,7 @@ impl Address {
             }
             return Ok(Self { place: Location::Directory(rest.into()), folder: String::new() });
         }
+
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let folder = folder.trim_end_matches('/');
         let is_plain = |name: &str| {
@@ -49,6 +50,7 @@ impl Address {
         if !is_plain(bucket) || !(folder.is_empty() || folder.split('/').all(is_plain)) {
             return Err(invalid("names must consist of ASCII letters, digits, `-`, `_` and `.`"));
         }
+
         let bucket = bucket.to_owned();
         let place = match scheme {
             "s3" => Location::S3 { bucket },

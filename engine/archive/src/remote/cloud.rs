@@ -79,6 +79,7 @@ impl Cloud {
             let key: AmazonS3ConfigKey = key.parse().map_err(|error| unusable(&url, &error))?;
             builder = builder.with_config(key, *value);
         }
+
         let builder = builder
             .with_bucket_name(bucket)
             // Not every server deletes in batches, and the answer to a batch has no status for its objects.
@@ -100,6 +101,7 @@ impl Cloud {
             let key: AzureConfigKey = key.parse().map_err(|error| unusable(&url, &error))?;
             builder = builder.with_config(key, *value);
         }
+
         let builder = builder
             .with_container_name(container)
             .with_config(AzureConfigKey::Client(ClientConfigKey::Timeout), REQUEST_LIMIT)
@@ -115,6 +117,7 @@ impl Cloud {
             let key: GoogleConfigKey = key.parse().map_err(|error| unusable(&url, &error))?;
             builder = builder.with_config(key, *value);
         }
+
         let builder = builder
             .with_bucket_name(bucket)
             .with_config(GoogleConfigKey::Client(ClientConfigKey::Timeout), REQUEST_LIMIT)
@@ -157,7 +160,8 @@ impl Cloud {
         T: Send + 'static,
         F: Future<Output = Result<T, ObjectError>> + Send + 'static,
     {
-        let (cloud, name) = (self.clone(), name.to_owned());
+        let cloud = self.clone();
+        let name = name.to_owned();
         let url = self.url(&name);
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -210,6 +214,7 @@ impl Cloud {
         if len > bytes_max {
             return Err(ObjectError::TooLong { object: self.url(&name), len, bytes_max });
         }
+
         let mut content = BytesMut::with_capacity(narrow(len));
         let mut parts = found.into_stream();
         while let Some(part) = self.next(&name, Needs::Object, &mut parts).await? {
@@ -218,6 +223,7 @@ impl Cloud {
                 break;
             }
         }
+
         if wide(content.len()) != len {
             let said = format!("it sent {} bytes instead of {len}", content.len());
             return Err(ObjectError::Unavailable { object: self.url(&name), said });
@@ -238,6 +244,7 @@ impl Cloud {
                 listed.push(ObjectInfo { name: name.to_owned(), len: object.size });
             }
         }
+
         listed.sort();
         Ok(listed)
     }

@@ -94,6 +94,7 @@ impl Directory {
             }
             created => created?,
         };
+
         file.write_at(Position::ZERO, &[content])?;
         file.truncate(wide(content.len()))?;
         file.sync()?;
@@ -138,6 +139,7 @@ impl Directory {
             }
             self.settle(&self.root.join(&folder))?;
         }
+
         // A missing folder is empty, but a missing root is an error, also if it vanished during the listing.
         self.check_root()?;
         found.sort();
@@ -150,6 +152,7 @@ impl Directory {
         for path in [&path, &self.root.join(format!("{name}{UNFINISHED}"))] {
             unless_gone(self.storage.remove(path))?;
         }
+
         // Removes directories that are empty now. One with files cannot be removed.
         let mut dir = parent(&path);
         while dir != self.root && dir.starts_with(&self.root) {
@@ -172,6 +175,7 @@ impl Directory {
             }
             Ok(())
         };
+
         check()?;
         let done = operation().map_err(explain);
         check().and(done)
@@ -183,7 +187,8 @@ impl Directory {
         name: &str,
         operation: impl FnOnce(&Self, &str) -> io::Result<T> + Send + 'static,
     ) -> Answer<'static, T> {
-        let (directory, name) = (self.clone(), name.to_owned());
+        let directory = self.clone();
+        let name = name.to_owned();
         Box::pin(async move {
             let object = format!("file://{}", directory.root.join(&name).display());
             let unavailable = |said: String| ObjectError::Unavailable { object: object.clone(), said };
@@ -198,6 +203,7 @@ impl Directory {
                 })
                 .await
             };
+
             let ended =
                 timeout(DONE_WITHIN, work).await.map_err(|_| unavailable("no answer in time".to_owned()))?;
             // The runtime ends, or there was a panic.

@@ -65,6 +65,7 @@ pub(super) fn explain(
                        GOOGLE_ALLOW_HTTP to true";
         return ObjectError::Url { url: bucket.to_owned(), problem: problem.to_owned() };
     }
+
     let code = between(&all, "<Code>", "</Code>");
     let said = match (code, between(&all, "<Message>", "</Message>")) {
         (Some(code), Some(message)) => format!("{code}: {message}"),
@@ -74,6 +75,7 @@ pub(super) fn explain(
     let said: String = said.lines().next().unwrap_or_default().chars().take(SAID_CHARS_MAX).collect();
     let is_one_of = |codes: &[&str]| code.is_some_and(|code| codes.contains(&code));
     let no_bucket = |said| ObjectError::NoBucket { object: bucket.to_owned(), said };
+
     match status(&all) {
         _ if is_one_of(&NO_BUCKET) => no_bucket(said),
         _ if is_one_of(&DENIED) => ObjectError::Denied { object, said },
@@ -117,6 +119,7 @@ fn status(text: &str) -> Option<u16> {
     if text.contains("Received redirect without LOCATION") {
         return Some(301);
     }
+
     let (_, digits) = text.split_once("status code: ").or_else(|| text.rsplit_once("(code: "))?;
     digits.get(..3)?.parse().ok()
 }

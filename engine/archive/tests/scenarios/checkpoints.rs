@@ -41,6 +41,7 @@ fn a_backup_keeps_its_checkpoint_until_it_is_deleted() {
     for index in 2..9 {
         now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
     }
+
     let indexes =
         || now(archive.checkpoints()).unwrap().iter().map(|kept| kept.index.get()).collect::<Vec<_>>();
     assert_eq!(indexes(), [1, 6, 7, 8]);
@@ -55,6 +56,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_it() {
     for index in [1, 2, 3] {
         now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
     }
+
     for expected in [Some(2), Some(1), None] {
         let newest = stored(&objects).into_iter().rev().find(|object| object.len > 1).unwrap();
         now(objects.put(&newest.name, Bytes::from_static(b"x"))).unwrap();
@@ -73,6 +75,7 @@ fn a_death_at_any_operation_leaves_a_usable_checkpoint() {
             for index in [1, 2, 3] {
                 now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
             }
+
             let dying = Archive::new(Arc::new(TestStore::dying(&objects, operations, last)), ARCHIVE);
             let died = now(dying.store_checkpoint(None, GROUP, at(4), content(4)));
             let (index, bytes) = now(archive.newest_checkpoint(GROUP)).unwrap().whole.unwrap();
@@ -96,6 +99,7 @@ fn the_checkpoints_after_an_unsafe_recovery_are_the_newest() {
     for index in [7, 8, 9] {
         now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
     }
+
     let recovered = EntryId { index: RaftIndex(3), term: Term(2) };
     now(archive.store_checkpoint(None, GROUP, recovered, content(3))).unwrap();
     assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap().whole, Some((recovered, content(3))));

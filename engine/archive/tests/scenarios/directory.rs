@@ -22,10 +22,12 @@ async fn a_directory_keeps_an_archive() {
     // Another process opens the same directory.
     let objects = remote::open(&url).unwrap();
     assert_eq!(Archive::all_in(objects.as_ref()).await.unwrap(), [ARCHIVE].into());
+
     let archive = Archive::new(Arc::clone(&objects), ARCHIVE);
     let segments = archive.segments(LOG).await.unwrap();
     let manifest = archive.manifest(&segments[0]).await.unwrap();
-    let (disk, path) = (SimDisk::new(1), std::path::Path::new("/copy.seg"));
+    let disk = SimDisk::new(1);
+    let path = std::path::Path::new("/copy.seg");
     download(&archive, &manifest, &disk, path).await.unwrap();
     assert_eq!(read_whole(&disk, path, 1 << 30).unwrap(), node.bytes(&file));
 

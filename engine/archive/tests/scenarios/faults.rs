@@ -79,6 +79,7 @@ impl FaultyStore {
             _ if name.contains("/groups/") => "checkpoint",
             _ => "manifest",
         };
+
         let mut done = self.done.lock().unwrap();
         done.push((object, operation));
         self.fails.filter(|(number, _)| number + 1 == done.len()).map(|(_, fault)| fault)
@@ -154,10 +155,12 @@ fn work(archive: &Archive, node: &Node) -> BTreeSet<&'static str> {
     let mut failed = BTreeSet::new();
     let mut note = |call, error: Option<ArchiveError>| failed.extend(error.map(|_| call));
     note("the start fails", now(archive.check()).err());
+
     let sealed = node.sealed();
     for file in &sealed {
         note("the upload fails", now(node.upload(archive, file)).err());
     }
+
     for index in 1..6 {
         let at = EntryId { term: Term(1), index: RaftIndex(index) };
         note(
@@ -165,6 +168,7 @@ fn work(archive: &Archive, node: &Node) -> BTreeSet<&'static str> {
             now(archive.store_checkpoint(None, GROUP, at, checkpoint(index))).err(),
         );
     }
+
     match now(archive.newest_checkpoint(GROUP)).map(|found| found.whole) {
         Ok(Some((at, bytes))) => {
             assert_eq!(bytes, checkpoint(at.index.get()));
@@ -175,6 +179,7 @@ fn work(archive: &Archive, node: &Node) -> BTreeSet<&'static str> {
         Ok(None) => drop(failed.insert("the restore finds no checkpoint")),
         Err(_) => drop(failed.insert("the restore fails")),
     }
+
     match now(archive.segments(LOG)) {
         Ok(segments) => {
             if segments.len() < sealed.len() {
@@ -190,6 +195,7 @@ fn work(archive: &Archive, node: &Node) -> BTreeSet<&'static str> {
         }
         Err(_) => drop(failed.insert("the restore fails")),
     }
+
     if now(archive.remove(&(&sealed[0]).into())).is_err() {
         failed.insert("the removal fails");
     }
@@ -225,12 +231,14 @@ fn no_fault_of_the_store_loses_or_changes_anything() {
     let node = Node::new(SMALL);
     let (failed, sites) = strike(&node, None);
     assert_eq!(failed, BTreeSet::new(), "without a fault");
+
     let mut results: BTreeMap<(Site, Fault), BTreeSet<&str>> = BTreeMap::new();
     for (number, site) in sites.iter().enumerate() {
         for fault in faults_of(site.1) {
             results.entry((*site, *fault)).or_default().extend(strike(&node, Some((number, *fault))).0);
         }
     }
+
     let mut rows: BTreeMap<(Site, String), Vec<&str>> = BTreeMap::new();
     for ((site, fault), failed) in results {
         let result = if failed.is_empty() {
@@ -240,10 +248,12 @@ fn no_fault_of_the_store_loses_or_changes_anything() {
         };
         rows.entry((site, result)).or_default().push(fault.text());
     }
+
     let mut shown = "| object | operation | fault | result for callers |\n|---|---|---|---|".to_owned();
     for (((object, operation), result), faults) in rows {
         shown += &format!("\n| {object} | {operation} | {} | {result} |", faults.join(", "));
     }
+
     assert!(
         documented() == shown,
         "docs/testing/faults.md differs from the results; put this between its markers:\n\n{shown}"

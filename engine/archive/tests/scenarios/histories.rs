@@ -18,13 +18,16 @@ fn upload_all(node: &Node, archive: &Archive) -> Vec<ArchivedSegment> {
 fn a_segment_that_overlaps_counts_only_with_a_proof() {
     let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     let longer = Load { segment_bytes: 10 << 10, ..SMALL };
-    let (mut ours, mut theirs) = (Node::empty(SMALL), Node::empty(longer));
+    let mut ours = Node::empty(SMALL);
+    let mut theirs = Node::empty(longer);
     ours.append(0..200, SMALL, 0);
     theirs.append(0..200, longer, 100_000);
+
     let other = upload_all(&theirs, &archive)[0];
     let mut later = upload_all(&ours, &archive);
     later.remove(0);
     assert!(later[0].base < other.end);
+
     let last = later.last().map(|last| (last.end, last.chain_end));
     let history = |inclusion| {
         let all = [&[other], &later[..]].concat();
@@ -44,7 +47,8 @@ fn a_segment_that_overlaps_counts_only_with_a_proof() {
 #[test]
 fn the_history_with_the_latest_record_is_returned() {
     let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
-    let (mut old, mut new) = (Node::empty(SMALL), Node::empty(SMALL));
+    let mut old = Node::empty(SMALL);
+    let mut new = Node::empty(SMALL);
     old.append(0..90, SMALL, 0);
     new.append(0..30, SMALL, 0);
     new.append(30..70, SMALL, 100_000);
@@ -68,6 +72,7 @@ fn the_history_with_the_latest_record_is_returned() {
     for segment in all.iter().filter(|segment| !kept.contains(segment)) {
         now(archive.remove(segment)).unwrap();
     }
+
     assert_eq!(now(archive.all_segments(LOG)).unwrap(), kept);
     for (segment, file) in kept.iter().zip(new.sealed()) {
         assert_eq!(downloaded(&archive, segment).unwrap(), new.bytes(&file));
@@ -80,15 +85,19 @@ fn segments_before_a_gap_are_left_out() {
     let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     let mut node = Node::empty(SMALL);
     node.append(0..90, SMALL, 0);
+
     let segments = upload_all(&node, &archive);
     assert!(segments.len() >= 4);
     now(archive.remove(&segments[1])).unwrap();
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments[2..]);
-    let (all, last) = (now(archive.all_segments(LOG)).unwrap(), segments.last().unwrap());
+
+    let all = now(archive.all_segments(LOG)).unwrap();
+    let last = segments.last().unwrap();
     let restored =
         now(archive.history(all, Offset::ZERO, Some((last.end, last.chain_end)), None, |_| Inclusion::Take))
             .unwrap();
     assert_eq!(restored, [&segments[..1], &segments[2..]].concat(), "a restore gets both parts");
+
     // The next upload closes the gap.
     assert_eq!(upload_all(&node, &archive), segments);
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments);

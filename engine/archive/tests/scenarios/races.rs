@@ -23,7 +23,8 @@ pub(crate) fn interleaved<T>(mut seed: u64, tasks: Vec<Task<'_, T>>) -> Vec<T> {
         let (task, output) = &mut tasks[chosen];
         let Some(running) = task else { continue };
         if let Poll::Ready(done) = running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            (*task, *output) = (None, Some(done));
+            *task = None;
+            *output = Some(done);
         }
     }
     tasks.into_iter().filter_map(|(_, output)| output).collect()
@@ -46,6 +47,7 @@ fn two_leaders_upload_the_same_segment_at_once() {
             for (node, archive) in nodes.iter().zip(&archives) {
                 tasks.push(Box::pin(node.upload(archive, &file)));
             }
+
             for uploaded in interleaved(seed, tasks) {
                 let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
                 assert_eq!(downloaded(&archive, &uploaded.unwrap()).unwrap(), nodes[0].bytes(&file));
@@ -63,15 +65,19 @@ fn a_removal_during_an_upload_leaves_no_incomplete_segment() {
     let node = Node::new(SMALL);
     let file = node.sealed()[0];
     let segment = ArchivedSegment::from(&file);
-    let (mut complete, mut gone) = (0, 0);
+    let mut complete = 0;
+    let mut gone = 0;
     let seeds = sized(300, 3_000);
+
     for seed in 0..seeds {
         let objects = MemoryObjects::new();
         let plain = Archive::new(Arc::new(objects.clone()), ARCHIVE);
         if seed % 2 == 0 {
             now(node.upload(&plain, &file)).unwrap();
         }
-        let (uploader, remover) = (access(&objects), access(&objects));
+
+        let uploader = access(&objects);
+        let remover = access(&objects);
         let tasks: Vec<Task<'_, Result<(), ArchiveError>>> = vec![
             Box::pin(async {
                 match node.upload(&uploader, &file).await {
@@ -81,6 +87,7 @@ fn a_removal_during_an_upload_leaves_no_incomplete_segment() {
             }),
             Box::pin(remover.remove(&segment)),
         ];
+
         interleaved(seed, tasks).into_iter().for_each(|done| done.unwrap());
         match now(plain.segments(LOG)).unwrap().as_slice() {
             [] => gone += 1,

@@ -49,6 +49,7 @@ impl World {
         for file in node.sealed() {
             now(node.upload(&plain, &file)).unwrap();
         }
+
         let (archive, downloaded) = counted(&store);
         let disk = SimDisk::new(3);
         let reader = reader(&archive, &disk, cached_pieces);
@@ -99,7 +100,9 @@ fn always(operation: Operation, failure: Failure) -> Fault {
 
 /// All batches up to `end`, from the disk of the node.
 fn on_disk(node: &Node, end: Offset) -> Vec<Bytes> {
-    let (reader, mut at, mut all) = (node.reader(), Offset::ZERO, Vec::new());
+    let reader = node.reader();
+    let mut at = Offset::ZERO;
+    let mut all = Vec::new();
     while at < end {
         let read = reader.read(at, 1).unwrap();
         all.extend(read.batches);
@@ -112,7 +115,8 @@ fn on_disk(node: &Node, end: Offset) -> Vec<Bytes> {
 fn a_log_is_read_in_order_and_each_byte_is_downloaded_once() {
     for bytes_max in [1, 3_000_000, usize::MAX] {
         let world = World::new(LONG, 4);
-        let (mut at, mut all) = (Offset::ZERO, Vec::new());
+        let mut at = Offset::ZERO;
+        let mut all = Vec::new();
         while at < world.end {
             let read = now(world.reader.read(LOG, at, bytes_max)).unwrap();
             assert!(!read.batches.is_empty() && read.next > at);
@@ -121,6 +125,7 @@ fn a_log_is_read_in_order_and_each_byte_is_downloaded_once() {
             let cached: u64 = world.disk.files().iter().map(|path| world.disk.facts(path).unwrap().len).sum();
             assert!(cached <= 4 * PIECE_BYTES, "{cached} bytes are cached");
         }
+
         assert!(all == on_disk(&world.node, world.end));
         let stored: u64 = world.node.sealed().iter().map(|file| file.len).sum();
         assert!(world.take_downloaded() < stored + 4_000, "the rest are manifests");
@@ -138,11 +143,13 @@ fn any_offset_and_any_time_give_the_same_as_on_the_disk() {
         let expected = local.read(offset, 1).unwrap();
         assert_eq!((read.batches, read.next), (expected.batches, expected.next), "{offset}");
     }
+
     for time in (-5..4_100).step_by(5).map(TimestampMs) {
         let expected = local.offset_at_time(time).unwrap();
         let found = now(world.reader.offset_at_time(LOG, Offset::ZERO..world.end, time)).unwrap();
         assert_eq!(found, expected.filter(|(offset, _)| *offset < world.end), "{time}");
     }
+
     let at_time =
         |time| now(world.reader.offset_at_time(LOG, Offset::ZERO..world.end, TimestampMs(time))).unwrap();
     let newest = (0..4_100).rev().find_map(at_time);
@@ -162,9 +169,11 @@ fn after_any_trim_a_lookup_by_time_finds_the_first_record_that_is_left() {
     for (number, times) in (1..).zip(times.chunks(3)) {
         node.append_at(number, times);
     }
+
     let objects = MemoryObjects::new();
     let mut world = World::of(node, 100, objects.clone(), Arc::new(TestStore::healthy(&objects)));
     assert!(world.node.sealed().len() > 2);
+
     let records: Vec<_> =
         (0..world.end.get()).map(Offset).zip(times.iter().copied().map(TimestampMs)).collect();
     for (trimmed, start) in (0..world.end.get()).map(Offset).enumerate() {
@@ -176,6 +185,7 @@ fn after_any_trim_a_lookup_by_time_finds_the_first_record_that_is_left() {
                 world.node.reader().offset_at_time(time).unwrap().filter(|(offset, _)| *offset < world.end);
             assert_eq!((archived, local), (first_at(time), first_at(time)), "{time} from {start}");
         }
+
         let largest = records[trimmed..].iter().map(|(_, time)| *time).max().unwrap();
         let newest = now(world.reader.newest_record(LOG, start..world.end)).unwrap();
         assert_eq!(newest, first_at(largest), "from {start}");
@@ -199,7 +209,8 @@ fn a_lost_segment_costs_readers_only_its_own_records() {
     for lost in [1, 3] {
         let mut world = World::new(Load { batches: 120, ..SMALL }, 100);
         let segments = now(world.archive.segments(LOG)).unwrap();
-        let (gap, local) = (segments[lost].base..segments[lost].end, segments[4].base);
+        let gap = segments[lost].base..segments[lost].end;
+        let local = segments[4].base;
         let on_node = |from| world.node.reader().read(Offset(from), 1).unwrap().batches;
         let expected: Vec<_> = (0..local.get()).map(on_node).collect();
         world.node.trim(local);
@@ -217,6 +228,7 @@ fn a_lost_segment_costs_readers_only_its_own_records() {
                 assert_eq!(read.unwrap().batches, expected);
             }
         }
+
         let at = |time| now(reader.offset_at_time(LOG, Offset::ZERO..local, TimestampMs(time)));
         assert_eq!(at(10).unwrap(), Some((Offset(2), TimestampMs(10))));
         assert!(matches!(at(i64::MAX), Err(ArchiveError::Lost { .. })), "the result may be in the gap");
@@ -229,12 +241,15 @@ fn a_lost_segment_costs_readers_only_its_own_records() {
 fn only_segments_with_the_leader_epoch_of_the_log_are_read_before_a_gap() {
     for (epoch, is_proven) in [(1, true), (0, false)] {
         let [mut old, mut new] = [(); 2].map(|()| Node::empty(SMALL));
-        (old.epoch, new.epoch) = (LeaderEpoch(epoch), LeaderEpoch(epoch));
+        old.epoch = LeaderEpoch(epoch);
+        new.epoch = LeaderEpoch(epoch);
         old.append(0..SMALL.batches, SMALL, 0);
+
         let common = old.sealed()[0].end;
         new.append(0..common.get() / 2, SMALL, 0);
         new.epoch = LeaderEpoch(1_001);
         new.append(common.get() / 2..120, SMALL, 7);
+
         let objects = MemoryObjects::new();
         let world = World::of(old, 100, objects.clone(), Arc::new(TestStore::healthy(&objects)));
         let local = new.sealed().last().unwrap().base;
@@ -255,6 +270,7 @@ fn readers_of_the_same_offset_share_their_downloads() {
     let world = World::with(LARGE, 4, objects, store);
     let alone: Task<'_, _> = Box::pin(world.reader.read(LOG, Offset(3), 1));
     interleaved(0, vec![alone]).remove(0).unwrap();
+
     let needed = world.pieces_read();
     for seed in 0..20 {
         let reader = reader(&world.archive, &world.disk, 4);
@@ -265,14 +281,17 @@ fn readers_of_the_same_offset_share_their_downloads() {
             let mut context = Context::from_waker(Waker::noop());
             given_up = given_up.take_if(|read| read.as_mut().poll(&mut context).is_pending());
         }
+
         let mut tasks: Vec<Task<'_, _>> = Vec::new();
         for _ in 0..10 {
             tasks.push(Box::pin(reader.read(LOG, Offset(3), 1)));
         }
+
         tasks.push(Box::pin(async {
             drop(given_up);
             reader.read(LOG, Offset(3), 1).await
         }));
+
         let results = interleaved(seed, tasks);
         let first = results[0].as_ref().unwrap();
         assert!(results.iter().all(|read| read.as_ref().unwrap() == first));
@@ -339,6 +358,7 @@ fn a_lookup_by_time_does_not_pass_a_damaged_batch() {
         |frame| frame[..FRAME_HEADER_BYTES].fill(0),
         |frame| frame[FRAME_HEADER_BYTES..][MAX_TIMESTAMP].fill(0),
     ];
+
     for change in changes {
         let world = World::new(Load { batches: 400, segment_bytes: 128 << 10, ..SMALL }, 4);
         let batch = world.node.reader().read(Offset(10), 1).unwrap().batches.remove(0);
@@ -365,6 +385,7 @@ fn a_range_of_a_piece_of_another_history_is_never_returned() {
         let objects = MemoryObjects::new();
         World::of(node, 4, objects.clone(), Arc::new(TestStore::healthy(&objects)))
     });
+
     let piece = now(discarded.objects.get(&first_piece(&discarded.objects), PIECE_BYTES)).unwrap();
     now(world.objects.put(&first_piece(&world.objects), piece)).unwrap();
     world.node.trim(world.end);
@@ -418,6 +439,7 @@ fn a_read_works_again_after_the_store_was_unavailable() {
         world.store.die_after(operations);
         let failed = now(world.reader.read(LOG, Offset(9), 1));
         world.store.die_after(usize::MAX - 1);
+
         let read = now(world.reader.read(LOG, Offset(9), 1)).unwrap();
         assert_eq!(read.batches, world.node.reader().read(Offset(9), 1).unwrap().batches);
         match failed {
@@ -431,7 +453,8 @@ fn a_read_works_again_after_the_store_was_unavailable() {
 fn the_start_follows_retention_and_new_uploads() {
     let world = World::new(LONG, 4);
     let segments = now(world.archive.segments(LOG)).unwrap();
-    let (reader, end) = (&world.reader, world.end);
+    let reader = &world.reader;
+    let end = world.end;
     assert_eq!(now(reader.start(LOG, end)).unwrap(), Some(Offset::ZERO));
     assert_eq!(now(reader.start(LOG, Offset(end.get() + 1))).unwrap(), None, "there would be a gap");
     assert_eq!(now(reader.start(LOG, Offset::ZERO)).unwrap(), None, "the node has all records");
@@ -461,6 +484,7 @@ fn a_damaged_object_is_never_returned() {
     for object in now(world.objects.list(&format!("{ARCHIVE}/pieces/"))).unwrap() {
         now(world.objects.put(&object.name, Bytes::from_static(b"damaged"))).unwrap();
     }
+
     let error = now(world.reader.read(LOG, Offset(2), 1)).unwrap_err();
     assert!(matches!(error, ArchiveError::Damaged { .. }), "{error}");
 }

@@ -47,6 +47,7 @@ fn replay(reader: &ArchiveReader, logs: &[(LogId, Offset)], answered: usize, byt
         if behind.is_empty() {
             break;
         }
+
         for (number, place) in behind.into_iter().enumerate() {
             let read = now(reader.read(logs[place].0, next[place], bytes_max)).unwrap();
             if number < answered {

@@ -83,6 +83,7 @@ impl TestStore {
         let mut waits = self.yields;
         std::future::poll_fn(|_| if std::mem::take(&mut waits) { Poll::Pending } else { Poll::Ready(()) })
             .await;
+
         let died = ObjectError::Unavailable { object: "all".to_owned(), said: "the store died".to_owned() };
         let (left, last) = {
             let mut plan = self.plan.lock().unwrap();
@@ -90,6 +91,7 @@ impl TestStore {
             plan.left = left.saturating_sub(1);
             (left, plan.last)
         };
+
         match (left, last) {
             (0, _) | (1, Last::Refused) => Err(died),
             (1, Last::Unanswered) => operation.await.and(Err(died)),

@@ -11,7 +11,8 @@ use crate::world::{ARCHIVE, LARGE, LOG, Node, SMALL, downloaded, now};
 
 #[test]
 fn an_uploaded_segment_comes_back_byte_for_byte() {
-    let (node, objects) = (Node::new(LARGE), MemoryObjects::new());
+    let node = Node::new(LARGE);
+    let objects = MemoryObjects::new();
     let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
     let file = node.sealed()[0];
     assert!(now(archive.segments(LOG)).unwrap().is_empty());
@@ -38,11 +39,13 @@ fn an_uploaded_segment_comes_back_byte_for_byte() {
 /// copy.
 #[test]
 fn a_truncated_or_missing_piece_is_stored_again() {
-    let (node, objects) = (Node::new(LARGE), MemoryObjects::new());
+    let node = Node::new(LARGE);
+    let objects = MemoryObjects::new();
     let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
     let file = node.sealed()[0];
     let segment = now(node.upload(&archive, &file)).unwrap();
     let piece = now(objects.list(&format!("{ARCHIVE}/pieces/"))).unwrap().remove(0);
+
     for is_missing in [false, true] {
         let shorter = now(objects.get(&piece.name, piece.len)).unwrap().slice(..100);
         now(if is_missing { objects.delete(&piece.name) } else { objects.put(&piece.name, shorter) })
@@ -57,7 +60,8 @@ fn a_truncated_or_missing_piece_is_stored_again() {
 /// next uploader stores only what is missing.
 #[test]
 fn another_uploader_continues_after_a_death_at_any_operation() {
-    let (first, second) = (Node::new(LARGE), Node::new(LARGE));
+    let first = Node::new(LARGE);
+    let second = Node::new(LARGE);
     let file = first.sealed()[0];
     assert_eq!(second.sealed()[0], file, "segments are the same on all replicas");
     for last in [Last::Refused, Last::Unanswered] {
@@ -72,14 +76,18 @@ fn another_uploader_continues_after_a_death_at_any_operation() {
             for segment in now(archive.segments(LOG)).unwrap() {
                 assert_eq!(downloaded(&archive, &segment).unwrap(), first.bytes(&file));
             }
+
             if died.is_ok() {
                 break;
             }
+
             deaths += 1;
             let segment = now(second.upload(&archive, &file)).unwrap();
             assert_eq!(downloaded(&archive, &segment).unwrap(), first.bytes(&file));
+
             let is_piece = |name: &&String| name.contains("/pieces/");
-            let (before, after) = (dying.stored(), healthy.stored());
+            let before = dying.stored();
+            let after = healthy.stored();
             let repeated = before.iter().filter(is_piece).filter(|name| after.contains(name)).count();
             assert_eq!(repeated, 0, "operation {deaths}: a stored piece was stored again");
         }
@@ -92,7 +100,8 @@ fn another_uploader_continues_after_a_death_at_any_operation() {
 /// another replica archives the segment.
 #[test]
 fn a_damaged_file_is_not_archived() {
-    let (damaged, intact) = (Node::new(SMALL), Node::new(SMALL));
+    let damaged = Node::new(SMALL);
+    let intact = Node::new(SMALL);
     let file = damaged.sealed()[0];
     let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     for position in (0..file.len).step_by(7).chain(file.len - 64..file.len) {
@@ -103,6 +112,7 @@ fn a_damaged_file_is_not_archived() {
         assert!(now(archive.segments(LOG)).unwrap().is_empty());
         flip();
     }
+
     let segment = now(intact.upload(&archive, &file)).unwrap();
     assert_eq!(downloaded(&archive, &segment).unwrap(), intact.bytes(&file));
 }

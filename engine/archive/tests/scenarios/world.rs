@@ -90,6 +90,7 @@ impl Node {
                 value.resize(load.record_bytes, b'x');
                 assert_eq!(builder.push(TimestampMs(time), None, Some(&value), &[]), Ok(Pushed::Taken));
             }
+
             let stamp = AppendStamp {
                 raft_index: RaftIndex(number + 1),
                 append_time: TimestampMs(5_000 + time + delay),
@@ -107,7 +108,9 @@ impl Node {
         for time in times {
             assert_eq!(builder.push(TimestampMs(*time), None, Some(&[b'x'; 700]), &[]), Ok(Pushed::Taken));
         }
-        let (raft_index, append_time) = (RaftIndex(raft_index), TimestampMs(5_000));
+
+        let raft_index = RaftIndex(raft_index);
+        let append_time = TimestampMs(5_000);
         let stamp = AppendStamp { raft_index, append_time, leader_epoch: self.epoch, chain: None };
         self.writer.append(&builder.build(None).unwrap(), stamp).unwrap();
         self.writer.sync_target().run().unwrap();
@@ -159,7 +162,8 @@ impl Node {
 
 /// Copies a segment from the archive to a new disk, and returns its bytes.
 pub(crate) fn downloaded(archive: &Archive, segment: &ArchivedSegment) -> Result<Vec<u8>, ArchiveError> {
-    let (disk, path) = (SimDisk::new(2), Path::new("/copy.seg"));
+    let disk = SimDisk::new(2);
+    let path = Path::new("/copy.seg");
     let manifest = now(archive.manifest(segment))?;
     let copied = now(download(archive, &manifest, &disk, path));
     assert_eq!(disk.files().is_empty(), copied.is_err(), "a failed download leaves no file");

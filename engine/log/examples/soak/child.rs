@@ -76,6 +76,7 @@ pub(crate) fn work(data: &Path, seed: u64) -> Result<(), Violation> {
     for (slot, answered) in world.slots.iter().zip(answered) {
         *slot.answered() = answered;
     }
+
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let engine = rounds::open(&world, &storage, data)?;
     work::round(&world, &engine, UNKILLED_MAX, seed);
@@ -100,6 +101,7 @@ pub(crate) fn work_and_kill(
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| failed("start", error))?;
+
     let outcome = with_child(world, &mut child, length);
     // Also after an error, so that no child is left running.
     child.kill().map_err(|error| failed("kill", error))?;
@@ -117,6 +119,7 @@ fn with_child(world: &World, child: &mut Child, length: Duration) -> Result<(), 
         .write_all(answered.as_bytes())
         .map_err(|error| format!("a child: pass the acknowledged state: {error}"))?;
     drop(stdin);
+
     let answers = AtomicU64::new(0);
     let killed = std::thread::scope(|scope| {
         scope.spawn(|| take_over(world, BufReader::new(stdout), &answers));
@@ -127,6 +130,7 @@ fn with_child(world: &World, child: &mut Child, length: Duration) -> Result<(), 
             }
             pause(Duration::from_millis(2));
         }
+
         pause(length);
         match child.try_wait() {
             Ok(None) => child.kill().map_err(|error| format!("a child: kill: {error}")),
@@ -134,10 +138,12 @@ fn with_child(world: &World, child: &mut Child, length: Duration) -> Result<(), 
             Err(error) => Err(format!("a child: {error}")),
         }
     });
+
     killed?;
     if answers.load(Ordering::Relaxed) == 0 {
         return Err(format!("a child acknowledged nothing in {FIRST_ANSWER_MAX:?}"));
     }
+
     for slot in &world.slots {
         slot.answered().was_killed = true;
     }

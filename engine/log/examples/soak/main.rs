@@ -71,6 +71,7 @@ fn main() -> ExitCode {
         }
         return ExitCode::FAILURE;
     }
+
     let length = arguments.seconds.map_or(Duration::from_secs(arguments.minutes * 60), Duration::from_secs);
     let outcome = match rounds::run(&arguments, length) {
         Ok(outcome) => outcome,
@@ -79,6 +80,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     if arguments.json {
         println!("{}", outcome.json());
     } else {

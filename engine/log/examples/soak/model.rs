@@ -44,6 +44,7 @@ fn value(generation: Generation, writer: u64, number: u64) -> Vec<u8> {
     for part in [generation.get(), writer, number] {
         bytes.extend_from_slice(&part.to_le_bytes());
     }
+
     while bytes.len() < HEAD_BYTES + fill {
         bytes.extend_from_slice(&rng.below(u64::MAX).to_le_bytes());
     }
@@ -93,6 +94,7 @@ impl Follower {
             let base = batch.base_offset().ok_or("a batch without an offset was read")?;
             let records = Records::of(&batch).map_err(|error| format!("the batch at {base}: {error}"))?;
             let mut at = base;
+
             for record in records {
                 let record = record.map_err(|error| format!("the record at {at}: {error}"))?;
                 // A batch that begins before the requested offset is returned completely.
@@ -109,6 +111,7 @@ impl Follower {
         if at != self.next {
             return Err(format!("offset {at} follows {}", self.next));
         }
+
         let mut parts = found.chunks_exact(8).filter_map(|part| part.try_into().ok().map(u64::from_le_bytes));
         let (Some(generation), Some(writer), Some(number)) = (parts.next(), parts.next(), parts.next())
         else {
@@ -120,6 +123,7 @@ impl Follower {
         if found != value(self.generation, writer, number) {
             return Err(format!("offset {at}: record {number} of writer {writer} has wrong content"));
         }
+
         let expected = self.numbers.insert(writer, number + 1);
         if expected.is_some_and(|expected| expected != number) {
             return Err(format!("offset {at}: record {number} of writer {writer}, expected {expected:?}"));

@@ -61,8 +61,10 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
     for (slot, generation) in world.slots.iter().zip(1..) {
         *slot.answered() = Answered { generation, ..Answered::default() };
     }
+
     let mut rng = Rng::new(arguments.seed);
-    let (mut samples, mut outcome) = (Vec::new(), Outcome::default());
+    let mut samples = Vec::new();
+    let mut outcome = Outcome::default();
     while world.begun.elapsed() < length
         && world.violations.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     {
@@ -70,20 +72,24 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
         let round = Duration::from_secs(arguments.round_seconds.max(1)).min(left);
         let is_clean = one_round(&world, &storage, &data, round, &mut rng, &mut outcome)?;
         outcome.rounds += 1;
+
         let slot = world.slots.get(usize::try_from(rng.below(12)).unwrap_or(0)).filter(|_| !is_clean);
         if let Some(slot) = slot {
             let id = work::id(slot.answered().generation);
             outcome.torn_tails += u64::from(tear(&data, id, &mut rng));
         }
+
         let sample = Sample::take(&data);
         samples.push(sample);
         if !arguments.json {
             println!("{}", progress(&world, sample, outcome.rounds));
         }
     }
+
     let last = open(&world, &storage, &data)?;
     close(&world, true);
     drop(last);
+
     let violations = std::mem::take(&mut *world.violations.lock().unwrap_or_else(PoisonError::into_inner));
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     let outcome = Outcome {
@@ -100,6 +106,7 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
         samples,
         ..outcome
     };
+
     if outcome.is_good() {
         fs::remove_dir_all(&data)
             .map_err(|error| format!("{}: cannot be removed: {error}", data.display()))?;
@@ -130,6 +137,7 @@ fn one_round(
         outcome.kills += 1;
         return Ok(false);
     }
+
     let engine = open(world, storage, data)?;
     work::round(world, &engine, length, seed);
     let is_clean = ending == 0;
@@ -155,6 +163,7 @@ pub(crate) fn open(world: &World, storage: &Arc<dyn Storage>, data: &Path) -> Re
         if !recovery.damage.is_empty() {
             world.violated(format!("{id}: reported as damaged: {:?}", recovery.damage));
         }
+
         match verify(id, &log, answered) {
             Ok(answered) => *slot.answered() = answered,
             Err(what) => world.violated(what),
@@ -172,13 +181,15 @@ fn verify(
     mut answered: Answered,
 ) -> Result<Answered, Violation> {
     let reader = log.reader();
-    let (start, end) = (reader.start(), reader.end());
+    let start = reader.start();
+    let end = reader.end();
     let mut follower = Follower::new(id.generation, start);
     while follower.next < end {
         if !work::step(id, &reader, &mut follower)? {
             return Err(format!("{id}: the log ended although nothing used it"));
         }
     }
+
     is_whole(id, start.get(), end.get(), &answered)?;
     for (writer, (at, durable)) in (0_u64..).zip(answered.appended.iter_mut().zip(answered.durable)) {
         match follower.numbers().get(&writer) {
@@ -198,6 +209,7 @@ fn verify(
             None => *at = (*at).max(durable),
         }
     }
+
     answered.trimmed_to = start.get();
     answered.appended_end = end.get();
     answered.was_killed = false;
@@ -290,9 +302,11 @@ impl Outcome {
             ("logs read completely", self.scans),
             ("violations", u64::try_from(self.violations.len()).unwrap_or(u64::MAX)),
         ];
+
         for (what, value) in rows {
             writeln!(out, "{what:<20} {value:>12}").unwrap_or_default();
         }
+
         writeln!(
             out,
             "\nmedians with nothing open; allowed: median of the first half + 10 % + a fixed amount"
@@ -300,6 +314,7 @@ impl Outcome {
         .unwrap_or_default();
         writeln!(out, "{:<20} {:>12} {:>12} {:>12}", "", "first half", "second half", "allowed")
             .unwrap_or_default();
+
         for trend in &self.trends {
             let told = if trend.grows { "  GROWS" } else { "" };
             writeln!(
@@ -309,11 +324,13 @@ impl Outcome {
             )
             .unwrap_or_default();
         }
+
         if !self.growth_judged {
             let advice = if self.short { "" } else { "; run longer, or accept this with --short" };
             writeln!(out, "GROWTH NOT JUDGED: at least {SAMPLES_MIN} rounds are needed{advice}")
                 .unwrap_or_default();
         }
+
         for what in &self.violations {
             writeln!(out, "VIOLATION: {what}").unwrap_or_default();
         }

@@ -83,12 +83,14 @@ pub(crate) fn trends(samples: &[Sample]) -> Vec<Trend> {
     if samples.len() < SAMPLES_MIN {
         return Vec::new();
     }
+
     let warm = samples.get(samples.len() / 5..).unwrap_or_default();
     let (first, second) = warm.split_at(warm.len() / 2);
     SLACK
         .iter()
         .map(|(what, of, slack)| {
-            let (first_half, second_half) = (median(first, *of), median(second, *of));
+            let first_half = median(first, *of);
+            let second_half = median(second, *of);
             let allowed = first_half + first_half / 10 + slack;
             Trend { what, first_half, second_half, allowed, grows: second_half > allowed }
         })

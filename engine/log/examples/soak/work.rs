@@ -188,9 +188,11 @@ pub(crate) fn round(world: &World, engine: &Arc<Engine>, length: Duration, seed:
                 world.note(write(world, writer, place, &mut Rng::new(seed ^ (writer << 32))));
             });
         }
+
         for reader in 0..READERS {
             scope.spawn(move || world.note(follow(world, &mut Rng::new(seed ^ (reader << 48) ^ 1))));
         }
+
         scope.spawn(move || world.note(maintain(world, engine, &mut Rng::new(seed ^ 2))));
         while begun.elapsed() < length && !world.is_stopping() {
             pause(Duration::from_millis(50));
@@ -214,14 +216,18 @@ fn write(world: &World, writer: u64, place: usize, rng: &mut Rng) -> Result<(), 
         let appended =
             if durable { open.log.append_durable(&batch, time) } else { open.log.append(&batch, time) };
         let appended = appended.map_err(failed)?;
+
         if appended.last_offset.get() + 1 != appended.base_offset.get() + count {
             return Err(format!("{}: {count} records got {appended:?}", open.id));
         }
+
         let end = appended.last_offset.plus(1);
         if durable && open.log.reader().durable_end() < end {
             return Err(format!("{}: acknowledged before {end} is durable", open.id));
         }
-        let (number, end) = (number + count, end.get());
+
+        let number = number + count;
+        let end = end.get();
         slot.answered().note(place, number, end, durable);
         world.tell(Told::Appended { slot: slot.index, writer: place, number, end, durable });
         world.counts.appended.fetch_add(count, Ordering::Relaxed);
@@ -317,6 +323,7 @@ fn renew(world: &World, slot: &Slot, engine: &Arc<Engine>) -> Result<(), Violati
     if !matches!(reader.read(reader.start(), 1), Err(ReadError::Removed { .. })) {
         return Err(format!("{}: a reader of a removed log can still read", old.id));
     }
+
     let next = id(old.id.generation.get() + u64::try_from(world.slots.len()).unwrap_or(1));
     let (log, _) = engine.open_log(next, slot.config).map_err(|error| format!("{next}: make: {error}"))?;
     *slot.answered() = Answered { generation: next.generation.get(), ..Answered::default() };
@@ -335,6 +342,7 @@ fn scan(world: &World, slot: &Slot) -> Result<(), Violation> {
             break;
         }
     }
+
     world.counts.verified.fetch_add(follower.verified, Ordering::Relaxed);
     world.counts.scans.fetch_add(1, Ordering::Relaxed);
     Ok(())

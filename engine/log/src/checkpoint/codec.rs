@@ -93,31 +93,40 @@ impl Checkpoint {
         let (checked, crc) = parts.ok_or(CheckpointFault::NotACheckpoint)?;
         let mut fields = FieldReader::new(checked);
         fields.only("magic", MAGIC).map_err(|_| CheckpointFault::NotACheckpoint)?;
-        let (format, reserved): (u16, u16) = (fields.get("format")?, fields.get("reserved")?);
+
+        let format: u16 = fields.get("format")?;
+        let reserved: u16 = fields.get("reserved")?;
         let expected = fields.get::<u64>("body_len")?.saturating_add(wide(HEAD_BYTES + CRC_BYTES));
         let found = wide(bytes.len());
         if format == FORMAT && expected != found {
             return Err(CheckpointFault::Length { expected, found });
         }
+
         // Every format ends with a checksum over everything before it. Verified first, so that a
         // flipped bit is not mistaken for a newer release.
-        let (expected, found) = (u32::from_le_bytes(*crc), crc32c::crc32c(checked));
+        let expected = u32::from_le_bytes(*crc);
+        let found = crc32c::crc32c(checked);
         if expected != found {
             return Err(CheckpointFault::Checksum { expected, found });
         }
         if format != FORMAT {
             return Err(CheckpointFault::UnknownFormat { found: format });
         }
-        let (group, applied, last_durable) =
-            (fields.get("group")?, fields.get("applied")?, fields.get("last_durable")?);
+
+        let group = fields.get("group")?;
+        let applied = fields.get("applied")?;
+        let last_durable = fields.get("last_durable")?;
         let apply_version = fields.get("apply_version")?;
         if (reserved, fields.get::<[u8; 6]>("reserved")?) != (0, [0; 6]) {
             return Err(MalformedField { field: "reserved", problem: "not zero" }.into());
         }
-        let (members, logs) = (fields.get("members")?, fields.list::<LogCheckpoint>("logs", ANY)?);
+
+        let members = fields.get("members")?;
+        let logs = fields.list::<LogCheckpoint>("logs", ANY)?;
         if !logs.is_sorted_by(|before, after| before.log < after.log) {
             return Err(MalformedField { field: "logs", problem: "not in ascending order" }.into());
         }
+
         let state_len = usize::try_from(fields.get::<u32>("state")?).unwrap_or(usize::MAX);
         let state = Bytes::copy_from_slice(fields.bytes("state", state_len)?);
         fields.end()?;
@@ -137,11 +146,15 @@ impl Field for LogCheckpoint {
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let (log, closed, is_compacted) = (from.get("log")?, from.get("closed")?, from.get("compacted")?);
+        let log = from.get("log")?;
+        let closed = from.get("closed")?;
+        let is_compacted = from.get("compacted")?;
         from.only("reserved", [0; 2])?;
+
         let config = from.get("config")?;
         from.only("reserved", [0; 4])?;
-        let (state, damage) = (from.get("state")?, from.list("damage", ANY)?);
+        let state = from.get("state")?;
+        let damage = from.list("damage", ANY)?;
         let producers = from.get("producers")?;
         let compacted = if is_compacted { from.get("compacted")? } else { Compacted::default() };
         let known = Self { log, config, state, producers, damage, compacted, closed };

@@ -177,6 +177,7 @@ pub(super) fn write_within(
     if bytes > bytes_max {
         return Err(CheckpointError::TooLarge { group: checkpoint.group, bytes, max: bytes_max });
     }
+
     let dir = group_dir(data, checkpoint.group);
     create_dir_durably(storage, data, &dir).map_err(|source| failed(&dir, "make the directory", source))?;
     let path = dir.join(file_name(checkpoint.applied));
@@ -204,6 +205,7 @@ pub(crate) fn remove_others(
             removed = true;
         }
     }
+
     if removed {
         storage.sync_dir(dir).map_err(|source| failed(dir, "sync the directory", source))?;
     }
@@ -261,7 +263,8 @@ pub(crate) fn verify(
     data: &Path,
     group: GroupId,
 ) -> Result<VerifiedCheckpoints, CheckpointError> {
-    let (dir, mut verified) = (group_dir(data, group), VerifiedCheckpoints::default());
+    let dir = group_dir(data, group);
+    let mut verified = VerifiedCheckpoints::default();
     for entry in list(storage, &dir)?.into_iter().take(KEPT) {
         let path = dir.join(file_name(entry));
         if let Ok(file) = storage.open(&path, OpenMode::Read) {
@@ -285,7 +288,10 @@ pub(crate) fn load(
 ) -> Result<Option<Loaded>, CheckpointError> {
     let dir = group_dir(data, group);
     let entries = list(storage, &dir)?;
-    let (mut valid, mut bad, mut rows) = (Vec::new(), Vec::new(), Vec::new());
+    let mut valid = Vec::new();
+    let mut bad = Vec::new();
+    let mut rows = Vec::new();
+
     for entry in &entries {
         // After two valid checkpoints the remaining files are surplus, whatever they contain.
         let read = (valid.len() < KEPT).then(|| read(storage, &dir, group, *entry));
@@ -295,6 +301,7 @@ pub(crate) fn load(
         };
         let row = table::decide(valid.len(), seen);
         rows.push(row.name);
+
         match (row.verdict, read, fault) {
             (CheckpointAction::Newest | CheckpointAction::Older, Some(Ok(checkpoint)), _) => {
                 valid.push(checkpoint);
@@ -318,13 +325,17 @@ pub(crate) fn load(
             ) => {}
         }
     }
+
     let end = table::decide(valid.len(), if bad.is_empty() { Seen::NoMore } else { Seen::NoMoreGood });
     rows.push(end.name);
     if let (CheckpointAction::Refuse, Some((newest, fault))) = (end.verdict, bad.first()) {
-        let (count, newest, fault) = (entries.len(), *newest, Box::new(*fault));
+        let count = entries.len();
+        let newest = *newest;
+        let fault = Box::new(*fault);
         let refused = bad.iter().any(|(_, fault)| matches!(fault, CheckpointFault::Unreadable { .. }));
         return Err(CheckpointError::AllBad { dir, group, count, newest, fault, refused });
     }
+
     let mut valid = valid.into_iter();
     Ok(valid.next().map(|newest| Loaded { newest, older: valid.next(), bad, rows }))
 }

@@ -10,6 +10,7 @@ fn full() -> Checkpoint {
     producers.record(&stamp, Offset(1_490), Chain(0x1234_5678_9abc_def0), TimestampMs(1_790_000_000_000));
     producers.record(&ProducerStamp { id: ProducerId(5), ..stamp }, Offset(0), Chain(1), TimestampMs(1));
     producers.expire(TimestampMs(2));
+
     let log = |partition, closed| LogCheckpoint {
         log: LogId { generation: Generation(42), partition: Partition(partition) },
         config: LogConfig { segment_bytes: 64 << 20, epoch_base: 3 },
@@ -27,6 +28,7 @@ fn full() -> Checkpoint {
         compacted: Compacted::default(),
         closed,
     };
+
     Checkpoint {
         group: GroupId(3),
         applied: EntryId { index: RaftIndex(900), term: Term(3) },
@@ -72,9 +74,11 @@ fn nonsense_under_a_valid_checksum_is_refused() {
     let mut twice = full();
     twice.logs.swap(0, 1);
     assert!(matches!(Checkpoint::decode(&twice.encode()), Err(CheckpointFault::Field(_))));
+
     let mut backwards = full();
     backwards.logs[0].state.start = Offset(2_000);
     assert!(matches!(Checkpoint::decode(&backwards.encode()), Err(CheckpointFault::Field(_))));
+
     let mut huge = full().encode().to_vec();
     huge[20 + 48..20 + 52].copy_from_slice(&u32::MAX.to_le_bytes());
     let end = huge.len() - 4;

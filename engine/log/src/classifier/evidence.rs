@@ -29,7 +29,9 @@ fn head_at(
     if at.saturating_add(wide(HEAD_BYTES)) > limit {
         return Ok(None);
     }
-    let (mut head, mut batch) = ([0; FRAME_HEADER_BYTES], [0; BATCH_HEADER_BYTES]);
+
+    let mut head = [0; FRAME_HEADER_BYTES];
+    let mut batch = [0; BATCH_HEADER_BYTES];
     file.read_at(Position(at), &mut head)?;
     file.read_at(Position(at.saturating_add(wide(FRAME_HEADER_BYTES))), &mut batch)?;
     Ok(FrameHeader::decode(&head)
@@ -59,7 +61,9 @@ fn covered_at(file: &dyn File, at: u64) -> io::Result<Option<(FrameHeader, [u8; 
     if at.saturating_add(wide(FRAME_HEADER_BYTES + PREFIX_BYTES)) > file.len()? {
         return Ok(None);
     }
-    let (mut head, mut prefix) = ([0; FRAME_HEADER_BYTES], [0; PREFIX_BYTES]);
+
+    let mut head = [0; FRAME_HEADER_BYTES];
+    let mut prefix = [0; PREFIX_BYTES];
     file.read_at(Position(at), &mut head)?;
     file.read_at(Position(at.saturating_add(wide(FRAME_HEADER_BYTES))), &mut prefix)?;
     Ok(FrameHeader::decode(&head).ok().map(|header| (header, prefix)))
@@ -87,11 +91,13 @@ pub(super) fn name_displaced(file: &dyn File, tag: LogTag, parts: &mut [Part]) -
             holes.push((at, part.bytes.clone(), header, batch));
         }
     }
+
     let mut places: BTreeSet<u64> = BTreeSet::new();
     for (_, bytes, header, _) in &holes {
         let len = u64::from(header.frame_len);
         places.extend([bytes.start, bytes.start.saturating_add(len), bytes.end.saturating_sub(len)]);
     }
+
     for (at, bytes, header, batch) in &holes {
         let prefix = batch.get(..PREFIX_BYTES).unwrap_or_default();
         let Some(stored) = BatchFacts::decode(batch) else { continue };

@@ -54,13 +54,16 @@ pub(crate) fn examine(file: &dyn File, context: &Context) -> io::Result<HeaderSe
         Err(fault) => return Ok(HeaderSeen::Broken(fault)),
     };
     let cluster = context.cluster.unwrap_or(header.cluster);
-    let (log, base) = (context.log.unwrap_or(header.log), context.base.unwrap_or(header.base));
+    let log = context.log.unwrap_or(header.log);
+    let base = context.base.unwrap_or(header.base);
+
     if header.cluster != cluster {
         return Ok(HeaderSeen::ForeignCluster(header));
     }
     if (header.log, header.base) == (log, base) {
         return Ok(HeaderSeen::Own(header));
     }
+
     // If the header states a later segment of the same log, frames from there on are not ours.
     let limit = (header.log == log && header.base > base).then_some(header.base);
     let first = first_frame_within(file, LogTag::of(cluster, log), base, limit)?;

@@ -30,7 +30,8 @@ use crate::storage::{File, Position, is_zeros};
 pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
     let len = file.len()?;
     let seen = examine(file, context)?;
-    let (mut context, mut header) = (*context, None);
+    let mut context = *context;
+    let mut header = None;
     let fault = match seen {
         HeaderSeen::Own(own) => {
             header = Some(own);
@@ -54,12 +55,14 @@ pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
             return Ok(wholly_foreign(len, Some(other), why, &context));
         }
     };
+
     let guess = evidence::first_frame(file, len)?;
     let owner = match (context.cluster, context.log, &header) {
         (Some(cluster), Some(log), _) => Some(LogTag::of(cluster, log)),
         (_, _, Some(header)) => Some(LogTag::of(header.cluster, header.log)),
         (_, _, None) => guess.map(|(tag, _)| tag),
     };
+
     // No frame has the tag 0 of an unknown log.
     let tag = owner.unwrap_or(LogTag(0));
     let footer = match load_sealed(file, tag)? {
@@ -68,12 +71,15 @@ pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
         }
         footer => footer.ok().map(|(footer, _)| footer),
     };
+
     let base = context.base.or(header.map(|header| header.base)).or(guess.map(|(_, base)| base));
     context.base = Some(base.unwrap_or_default());
     context.chain_start = header.map(|header| header.chain_start).or(context.chain_start);
+
     let parts = Vec::new();
     let mut mapping = Mapping { file, context, tag, len, footer, parts, lacks: None, consensus: None };
     mapping.push(0..len.min(FIRST_FRAME.get()), fault.clone().map_or(Label::Header, Label::damage));
+
     let mut scan = Scan::new(file, tag, &mapping.context, footer)?;
     while let Some(piece) = scan.next_piece()? {
         match piece {
@@ -81,6 +87,7 @@ pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
             Piece::Gap(gap) => mapping.gap(gap, scan.summary())?,
         }
     }
+
     let (mut summary, mark) = scan.finish();
     mapping.rest(&summary)?;
     if let Some(why) = fault.filter(|_| mapping.is_torn_whole(&summary, mark)) {
@@ -133,7 +140,9 @@ impl Mapping<'_> {
         if walked.batch.is_some() {
             self.consensus = Some(walked.header.raft_index.get() != 0);
         }
-        let (start, end) = (walked.position.get(), walked.end().get());
+
+        let start = walked.position.get();
+        let end = walked.end().get();
         let goes_on = self.context.detail == Detail::Runs && self.context.split != Some(walked.position);
         if let Some(Part { bytes, label: Label::Frames { count, records, chain } }) = self.parts.last_mut()
             && goes_on
@@ -145,6 +154,7 @@ impl Mapping<'_> {
             *chain = walked.header.chain;
             return;
         }
+
         let records = walked.begins()..walked.ends();
         self.push(start..end, Label::Frames { count: 1, records, chain: walked.header.chain });
     }
@@ -159,12 +169,14 @@ impl Mapping<'_> {
         if may_be_seal && self.seal(before, place)? != SealFound::No {
             return Ok(());
         }
+
         let why = match fault {
             _ if row.seen == Seen::FooterContradicts => Why::Seal,
             Some(FrameFault::Tag { found, .. }) => Why::OtherFrame { tag: found },
             Some(fault) => Why::Frame(fault),
             None => Why::Zeros,
         };
+
         let inside = bytes.start.min(self.len)..bytes.end.min(self.len);
         match row.verdict {
             RecoveryAction::Intact => self.push(inside, Label::Padding),
@@ -182,6 +194,7 @@ impl Mapping<'_> {
                     let label = Label::Damage { why: Why::CutShort, offsets };
                     self.lacks = Some(Part { bytes: self.len..bytes.end.max(self.len), label });
                 }
+
                 let is_foreign = matches!(why, Why::OtherFrame { .. });
                 let label =
                     if is_foreign { Label::Foreign { why, offsets } } else { Label::Damage { why, offsets } };
@@ -219,6 +232,7 @@ impl Mapping<'_> {
                 frames_end
             }
         };
+
         let is_complete = self.context.end == Some(summary.end) && self.footer.is_none();
         if is_complete && self.context.mark == DurableMark::WholeFile {
             let bytes = lacks_from..summary.sealed_len().max(lacks_from);
@@ -233,10 +247,13 @@ impl Mapping<'_> {
         if !summary.verified || summary.end == summary.base {
             return Ok(SealFound::No);
         }
-        let (from, seal) = (summary.end_position.get(), summary.seal_bytes(self.tag));
+
+        let from = summary.end_position.get();
+        let seal = summary.seal_bytes(self.tag);
         let tail_len = self.len.saturating_sub(from);
         let mut tail = vec![0; narrow(tail_len.min(wide(seal.len())))];
         self.file.read_at(Position(from), &mut tail)?;
+
         let same = tail.iter().zip(&seal).filter(|(one, other)| one == other).count();
         let found = if tail_len == wide(seal.len()) && same * 2 >= seal.len() {
             SealFound::Yes
@@ -245,6 +262,7 @@ impl Mapping<'_> {
         } else {
             return Ok(SealFound::No);
         };
+
         let entries = u32::try_from(summary.index.len()).unwrap_or(u32::MAX);
         let footer_at = from + wide(seal.len() - FOOTER_BYTES);
         let differs: Vec<u64> = (from..)
@@ -257,6 +275,7 @@ impl Mapping<'_> {
             (Some(first), Some(last)) => *first..last + 1,
             (_, _) => self.len..self.len,
         };
+
         for good in [from..bad.start, bad.end..self.len] {
             if good.start == bad.end {
                 let why = Why::Seal;
@@ -295,6 +314,7 @@ impl Mapping<'_> {
                 *why = why.refused(error);
             }
         }
+
         let has_frames = summary.end_position > FIRST_FRAME;
         Ok(SegmentMap {
             len: self.len,

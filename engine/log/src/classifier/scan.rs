@@ -155,6 +155,7 @@ impl<'a> Scan<'a> {
         if self.is_done {
             return Ok(None);
         }
+
         match self.walk.step()? {
             Step::Frame(walked) if walked.begins() == self.summary.end => Ok(Some(self.take(walked))),
             step @ (Step::Frame(_) | Step::End | Step::Fault(_)) => self.behind_fault(step),
@@ -180,19 +181,24 @@ impl<'a> Scan<'a> {
             Step::Fault(fault) => (Some(fault), self.walk.resync()?),
             // Only possible for the first frame, if the chain before it is unknown.
             Step::Frame(walked) => {
-                let (expected, found) = (self.summary.end, walked.begins());
+                let expected = self.summary.end;
+                let found = walked.begins();
                 (Some(FrameFault::BaseOffset { expected, found }), Some(walked))
             }
         };
+
         self.search_mark(from)?;
         while let Some(stale) = next.filter(|walked| !self.is_own(walked)) {
             self.walk = self.walk_from(stale.end());
             next = self.walk.next_valid()?;
         }
+
         let Some(next) = next else { return self.behind_frames(fault, Seen::Broken) };
         let lost = Some(self.summary.end..next.begins()).filter(|lost| lost.start < lost.end);
-        let (to, place) = (next.position.get(), self.mark.place_of(from));
+        let to = next.position.get();
+        let place = self.mark.place_of(from);
         let mut gap = self.judge(from..to, place, Seen::Broken, fault, lost);
+
         if matches!(gap.row.verdict, RecoveryAction::Corrupt | RecoveryAction::Unread) {
             self.summary.verified = false;
             self.behind = Some(next);
@@ -221,6 +227,7 @@ impl<'a> Scan<'a> {
         if std::mem::replace(&mut self.has_searched, true) {
             return Ok(());
         }
+
         let mut rest = self.walk_from(Position(from));
         while let Some(walked) = rest.next_valid()? {
             if self.is_own(&walked) {
@@ -229,6 +236,7 @@ impl<'a> Scan<'a> {
                 rest = self.walk_from(walked.end());
             }
         }
+
         self.mark = DurableMark::AtLeast(mark);
         Ok(())
     }
@@ -236,14 +244,18 @@ impl<'a> Scan<'a> {
     /// Judges the bytes after the last frame.
     fn behind_frames(&mut self, fault: Option<FrameFault>, seen: Seen) -> io::Result<Option<Piece>> {
         self.is_done = true;
-        let (from, end, limit) = (self.summary.end_position.get(), self.summary.end, self.limit);
+        let from = self.summary.end_position.get();
+        let end = self.summary.end;
+        let limit = self.limit;
         if from >= limit
             && let Some(footer) = self.footer
         {
             let leads_to = footer.chain_end == self.summary.chain && footer.last_offset.plus(1) == end;
-            let (place, seen) = (self.mark.place_of(limit), Seen::FooterContradicts);
+            let place = self.mark.place_of(limit);
+            let seen = Seen::FooterContradicts;
             return Ok((!leads_to).then(|| self.gap(limit..limit, place, seen, None, None)));
         }
+
         let lost = self.end.filter(|durable| *durable > end).map(|durable| end..durable);
         let durable_to = match (self.mark, self.end) {
             // No record is missing. Index and footer follow, or what is left of them.
@@ -255,12 +267,14 @@ impl<'a> Scan<'a> {
                 Some(mark.get()).filter(|mark| *mark > from && durable != Some(end))
             }
         };
+
         let Some(durable_to) = durable_to else {
             return Ok(Some(self.gap(from..limit, MarkSide::AboveMark, seen, fault, None)));
         };
         if durable_to < limit {
             self.above = Some(durable_to);
         }
+
         // A file that is too short has lost its end.
         let seen = if durable_to > limit { Seen::End } else { self.seen_in(from..durable_to)? };
         Ok(Some(self.gap(from.min(durable_to)..durable_to, MarkSide::BelowMark, seen, fault, lost)))

@@ -131,6 +131,7 @@ impl DiskReserve {
         if held || self.misled.load(Ordering::Acquire) {
             return self.look();
         }
+
         let free_bytes = self.free_bytes();
         let refuses_writes = self.reserve_bytes > 0 && free_bytes < self.reserve_bytes.saturating_mul(2);
         self.space(free_bytes, held, refuses_writes)
@@ -145,6 +146,7 @@ impl DiskReserve {
             Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
             Err(TryLockError::WouldBlock) => None,
         };
+
         if changing.is_some() && !self.holds() {
             let has_space = free_bytes >= self.reserve_bytes.saturating_mul(2);
             // Without space for a new one, a reserve of zeros or of another size is better than none.
@@ -154,6 +156,7 @@ impl DiskReserve {
             };
             self.held.store(held, Ordering::Release);
         }
+
         drop(changing);
         let reserve_held = self.holds();
         let refuses_writes = self.reserve_bytes > 0 && (!reserve_held || free_bytes < self.reserve_bytes / 8);
@@ -171,7 +174,9 @@ impl DiskReserve {
         if self.reserve_bytes == 0 {
             return true;
         }
-        let (storage, dir) = (self.storage.as_ref(), self.data_dir.as_path());
+
+        let storage = self.storage.as_ref();
+        let dir = self.data_dir.as_path();
         let path = dir.join("reserve");
         let file = match storage.open(&path, OpenMode::CreateNew) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -180,6 +185,7 @@ impl DiskReserve {
             }
             opened => opened,
         };
+
         let filled = file.and_then(|file| {
             fill_with_noise(file.as_ref(), self.reserve_bytes)?;
             file.sync()?;
@@ -187,6 +193,7 @@ impl DiskReserve {
             file.sync()?;
             storage.sync_dir(dir)
         });
+
         if let Err(error) = &filled {
             tracing::warn!(%error, "cannot allocate the disk reserve");
             // A partial reserve would occupy scarce space and could not be released.
@@ -206,14 +213,17 @@ impl DiskReserve {
         if !self.holds() || self.reserve_bytes == 0 {
             return false;
         }
+
         let misled = self.free_bytes() >= self.reserve_bytes.saturating_mul(2);
         self.misled.store(misled, Ordering::Release);
         // Set first, so that optional writes do not use the released space.
         self.held.store(false, Ordering::Release);
+
         let removed = self.storage.remove(&self.data_dir.join("reserve"));
         if removed.is_ok() {
             self.given.fetch_add(1, Ordering::AcqRel);
         }
+
         drop(changing);
         match removed {
             Ok(()) => {
@@ -235,10 +245,12 @@ impl DiskReserve {
         let mut read = [0; MARK_BYTES];
         let file = self.storage.open(&self.data_dir.join("reserve"), OpenMode::Read).ok()?;
         file.read_at(Position::ZERO, &mut read).ok()?;
+
         let bytes = u64::from_le_bytes(*read.last_chunk()?);
         if read != mark(bytes) || file.len().ok()? < bytes {
             return None;
         }
+
         let behind_mark = file.read(Position(wide(MARK_BYTES)), size_of::<u64>());
         let has_zeros = behind_mark.is_ok_and(|read| read.iter().all(|byte| *byte == 0));
         Some(if bytes == self.reserve_bytes && !has_zeros { Found::Current } else { Found::Outdated })
@@ -302,7 +314,8 @@ mod tests {
     #[test]
     fn a_reserve_of_zeros_is_replaced_by_one_that_no_file_system_can_compress() {
         const BYTES: u64 = 200_000;
-        let (disk, dir) = (SimDisk::new(7), Path::new("/data"));
+        let disk = SimDisk::new(7);
+        let dir = Path::new("/data");
         disk.create_dir(dir).unwrap();
         let old = disk.open(&dir.join("reserve"), OpenMode::CreateNew).unwrap();
         old.prefill(Position::ZERO, BYTES).unwrap();
@@ -326,6 +339,7 @@ mod tests {
         let disk = SimDisk::new(7);
         let dir = Path::new("/data");
         disk.storage().create_dir(dir).unwrap();
+
         let reserve = DiskReserve::new(disk.storage(), dir, 1 << 20);
         assert!(reserve.look().reserve_held);
         let full = || Err(io::Error::from(ErrorKind::StorageFull));
@@ -343,10 +357,12 @@ mod tests {
             },
             is_full,
         );
+
         assert!(outcome.is_ok(), "{outcome:?}");
         assert_eq!((attempts.get(), reserve.given.load(Ordering::Acquire), reserve.holds()), (2, 1, false));
         // An operation that begins after the release is not retried.
         attempts.set(0);
+
         let count = || {
             attempts.set(attempts.get() + 1);
             full()

@@ -195,11 +195,13 @@ impl Identity {
         if bytes.len() != LEN {
             return Err(NOT_64_BYTES);
         }
+
         let found = fields.get("crc32c")?;
         let expected = crc32c::crc32c(fields.left());
         if expected != found {
             return Err(BadCopy::Checksum { expected, found });
         }
+
         let format: u16 = fields.get("format")?;
         if format != FORMAT && format != ENCRYPTED_FORMAT {
             return Err(BadCopy::Format(format));
@@ -229,6 +231,7 @@ impl Identity {
                 return Err(IdentityError::Exists { dir: data_dir.to_path_buf() });
             }
         }
+
         let identity = Self { cluster, incarnation, node, boot_epoch: BootEpoch::ZERO };
         write_both(storage, data_dir, &identity, FORMAT)?;
         Ok(identity)
@@ -254,6 +257,7 @@ impl Identity {
         let [kept, gone] = paths(data_dir);
         let failed =
             |path: &Path, action, source| IdentityError::Io { path: path.to_path_buf(), action, source };
+
         // A damaged copy was repaired when the directory was last opened. If not, `write_both`
         // repairs it.
         if read_copy(storage, &kept)?.is_ok() && read_copy(storage, &gone)?.is_ok() {
@@ -261,6 +265,7 @@ impl Identity {
             let dir = data_dir.join("identity");
             storage.sync_dir(&dir).map_err(|source| failed(&dir, "sync", source))?;
         }
+
         write_both(storage, data_dir, &identity, format)?;
         Ok(identity)
     }
@@ -271,9 +276,11 @@ impl Identity {
     /// As [`Identity::open`], without its writes.
     pub fn read(storage: &dyn Storage, data_dir: &Path) -> Result<OpenedIdentity, IdentityError> {
         let [path_a, path_b] = paths(data_dir);
-        let (a, b) = (read_copy(storage, &path_a)?, read_copy(storage, &path_b)?);
+        let a = read_copy(storage, &path_a)?;
+        let b = read_copy(storage, &path_b)?;
         let format = a.iter().chain(&b).map(|(_, format)| *format).max().unwrap_or(FORMAT);
-        let (a, b) = (a.map(|(identity, _)| identity), b.map(|(identity, _)| identity));
+        let a = a.map(|(identity, _)| identity);
+        let b = b.map(|(identity, _)| identity);
         let owners_differ = matches!((&a, &b), (Ok(a), Ok(b)) if !a.same_owner(b));
         let seen = |copy: &Result<Self, BadCopy>| match copy {
             Ok(_) if owners_differ => Seen::OtherOwner,
@@ -282,6 +289,7 @@ impl Identity {
         };
         let row = table::decide(seen(&a), seen(&b));
         let dir = data_dir.to_path_buf();
+
         match (row.verdict, a, b) {
             (IdentityAction::Use, Ok(a), Ok(b)) => {
                 let identity = if a.boot_epoch >= b.boot_epoch { a } else { b };

@@ -172,15 +172,18 @@ impl Quarantine {
         let target = self.next_path(storage, path, now, &mut own)?;
         let what = format!("bytes {}..{} of {}", from, end, path.display());
         self.write_note(storage, &target, &what, why)?;
+
         let copy = storage.open(&target, OpenMode::CreateNew).map_err(failed(&target, "create a copy"))?;
         copy_range(&source, from.get(), end, copy.as_ref()).map_err(failed(&target, "write a copy"))?;
         copy.sync().map_err(failed(&target, "sync a copy"))?;
+
         let refused = source.all_refused();
         if !refused.is_empty() {
             let what =
                 format!("{what}; the disk did not give {refused:?} of that file, the copy is filled there");
             self.write_note(storage, &target, &what, why)?;
         }
+
         storage.sync_dir(&self.dir).map_err(failed(&self.dir, "sync the directory"))?;
         let evicted = self.evict_logged(storage, &mut own, bytes);
         Ok(Quarantined { path: target, bytes, evicted })
@@ -205,6 +208,7 @@ impl Quarantine {
         let mut own = locked(&self.own);
         let target = self.next_path(storage, path, now, &mut own)?;
         self.write_note(storage, &target, &format!("moved whole from {}", path.display()), why)?;
+
         let copied = self.rename_or_copy(storage, path, &target).map_err(failed(path, "move a file"))?;
         storage.sync_dir(&self.dir).map_err(failed(&self.dir, "sync the directory"))?;
         if let Some((kind, refused)) = copied
@@ -212,6 +216,7 @@ impl Quarantine {
         {
             remove_tree(storage, path, kind).map_err(failed(path, "remove the original of a copy"))?;
         }
+
         let holder = parent(path);
         storage.sync_dir(holder).map_err(failed(holder, "sync the directory"))?;
         let bytes = self.pieces(storage).map_or(0, |pieces| {
@@ -236,6 +241,7 @@ impl Quarantine {
         if refused.is_empty() {
             return Ok(false);
         }
+
         let device = storage.facts(path).map_err(failed(path, "look at a file"))?.device;
         // The highest directory of the same file system below the data directory.
         let top = path
@@ -244,6 +250,7 @@ impl Quarantine {
             .take_while(|dir| dir.starts_with(&self.data_dir) && *dir != self.data_dir)
             .take_while(|dir| storage.facts(dir).is_ok_and(|facts| facts.device == device))
             .last();
+
         let ranges: Vec<String> =
             refused.iter().map(|(file, range)| format!("{range:?} of {}", file.display())).collect();
         let what = format!(
@@ -257,6 +264,7 @@ impl Quarantine {
         };
         let dir = top.join(UNREAD);
         let kept = dir.join(name);
+
         self.write_note(storage, copy, &format!("{what}; the original is kept as {}", kept.display()), why)?;
         create_dir_durably(storage, top, &dir).map_err(failed(&dir, "create the directory"))?;
         storage.rename(path, &kept).map_err(failed(path, "keep the original of a copy"))?;
@@ -311,20 +319,24 @@ impl Quarantine {
             total = total.saturating_add(bytes);
             pieces.push((piece, bytes));
         }
+
         let mut evicted = Vec::new();
         for (piece, bytes) in pieces {
             if total <= self.limits.bytes_max || own.first.is_some_and(|first| piece.number >= first) {
                 break;
             }
+
             let removed = remove_tree(storage, &piece.path, piece.kind)
                 .and_then(|()| if_there(storage.remove(&note_of(&piece.path))));
             if let Err(error) = removed {
                 tracing::warn!(path = %piece.path.display(), %error, "cannot remove a piece from quarantine");
                 continue;
             }
+
             total = total.saturating_sub(bytes);
             evicted.push(Evicted { path: piece.path, bytes });
         }
+
         own.held = Some(total);
         if !evicted.is_empty()
             && let Err(error) = storage.sync_dir(&self.dir)
@@ -352,6 +364,7 @@ impl Quarantine {
                 });
             }
         }
+
         pieces.sort_by_key(|piece| piece.number);
         Ok(pieces)
     }
@@ -375,6 +388,7 @@ impl Quarantine {
         let shown = shown.get(shown.len().saturating_sub(ORIGIN_CHARS_MAX)..).unwrap_or(&shown);
         let shown: String = shown.iter().collect();
         let number = last.saturating_add(1);
+
         own.first.get_or_insert(number);
         own.last = Some(number);
         let kept = if self.limits.is_permanent { KEPT } else { "" };

@@ -134,10 +134,12 @@ pub fn find(storage: &dyn Storage, data_dir: &Path) -> Result<Option<PathBuf>, O
     if !binding.is_of(&identity) {
         return Err(binding.foreign(data_dir.join(LOG), Some(&identity)));
     }
+
     let path = binding.dir.join(OWNER);
     if !exists(storage, &path)? {
         return Err(VolumeError::Missing { dir: binding.dir, data_dir: data_dir.to_path_buf() }.into());
     }
+
     let owner = Binding::read(storage, &path)?;
     if !owner.is_of(&identity) {
         return Err(owner.foreign(path, Some(&identity)));
@@ -181,6 +183,7 @@ pub fn attach(storage: &dyn Storage, data_dir: &Path, configured: Option<&Path>)
     if recorded(storage, data_dir)?.is_some() {
         return Ok(());
     }
+
     let binding = Binding::new(&Identity::read(storage, data_dir)?.identity, absolute(dir)?);
     let _volume_lock = lock_unused(storage, data_dir, &binding.dir)?;
     // A killed formatting may not have synced the identity, and the volume must not outlast it.
@@ -232,6 +235,7 @@ fn end_move(storage: &dyn Storage, data_dir: &Path, now: TimestampMs) -> Result<
     } else if has_copy {
         quarantine(storage, data_dir, COPY, "the raft log is lost, and a move has left this copy", now)?;
     }
+
     if is_moving && exists(storage, &log)? {
         remove(storage, data_dir, MOVING)?;
     } else if is_moving {
@@ -259,13 +263,16 @@ fn check_unused(storage: &dyn Storage, data_dir: &Path, dir: &Path) -> Result<()
     if !exists(storage, dir)? {
         return Err(unusable(dir, "does not exist: mount the volume, and create this directory"));
     }
+
     let path = dir.join(OWNER);
     if !exists(storage, &path)? {
         let entries = storage.list(dir).map_err(failed(dir, "list"))?;
         let is_empty = entries.iter().all(|entry| LEFT_OVER.contains(&entry.name.as_str()));
         return if is_empty { Ok(()) } else { Err(unusable(dir, "is not empty: name an empty directory")) };
     }
-    let (owner, identity) = (Binding::read(storage, &path)?, identity(storage, data_dir)?);
+
+    let owner = Binding::read(storage, &path)?;
+    let identity = identity(storage, data_dir)?;
     if identity.is_none_or(|identity| !owner.is_of(&identity)) {
         return Err(owner.foreign(path, identity.as_ref()));
     }

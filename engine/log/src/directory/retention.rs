@@ -162,6 +162,7 @@ impl FileRetention {
         let logs = ranges(checkpoint);
         let mut state = locked(&self.state);
         state.writes_in_doubt.remove(&checkpoint.group);
+
         let known = state.named.entry(checkpoint.group).or_default();
         known.retain(|named| named.entry != checkpoint.applied);
         let covered = checkpoint.logs.iter().map(|log| (log.log, Covered::of(&log.state))).collect();
@@ -221,7 +222,8 @@ impl FileRetention {
     /// Begins to replace a segment by a compacted one. `None` if a pin names it, or if a kept checkpoint has it
     /// as the segment that takes appends.
     pub(crate) fn begin_replacement(&self, (log, base): SegmentKey, end: Offset) -> Option<Replacement<'_>> {
-        let (mut state, key) = (locked(&self.state), (log, base));
+        let mut state = locked(&self.state);
+        let key = (log, base);
         let is_busy = state.is_pinned(key, end)
             || state.unlinking.contains_key(&key)
             || state.released.contains_key(&key)
@@ -229,6 +231,7 @@ impl FileRetention {
         if is_busy {
             return None;
         }
+
         state.unlinking.insert(key, end);
         Some(Replacement { retention: self, key })
     }
@@ -352,6 +355,7 @@ impl FileRetention {
             .filter(|(key, end)| !state.unlinking.contains_key(*key) && !state.must_stay(**key, **end))
             .map(|(key, end)| (*key, *end))
             .collect();
+
         for (key, end) in &due {
             state.released.remove(key);
             state.unlinking.insert(*key, *end);
@@ -417,6 +421,7 @@ impl RetentionState {
         if !self.writes_in_doubt.is_empty() {
             return None;
         }
+
         let of_group = |kept: &&Vec<Named>| kept.iter().any(|named| named.logs.contains_key(&log));
         // An unreadable checkpoint no longer matters once there are two newer ones.
         let kept = self
@@ -480,11 +485,13 @@ mod tests {
         let keep = FileRetention::default();
         let file = (Offset(0), Offset(5));
         keep.release_files(log, &[file]);
+
         let mut first = keep.take_due(..);
         keep.release_files(log, &[file]);
         assert!(keep.take_due(..).files.is_empty(), "the first caller has not unlinked it yet");
         assert_eq!(first.files.pop(), Some(((log, file.0), file.1)));
         keep.unlink_done((log, file.0), None);
+
         let again = keep.take_due(..).files.len();
         assert_eq!(again, 1, "released again, so it is taken again");
         keep.opened(log);

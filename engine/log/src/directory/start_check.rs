@@ -47,6 +47,7 @@ pub(crate) fn take_identity(
         };
         findings.push(DirectoryFinding { row: found.row, path: path.clone(), said });
     }
+
     let opened = match Identity::open(storage, dir) {
         Err(error) if error.is_full() && disk_reserve::give_away(storage, dir) => {
             Identity::open(storage, dir)
@@ -59,7 +60,8 @@ pub(crate) fn take_identity(
 impl Core {
     /// Reads the checkpoints of every group, so that no file named by them is unlinked.
     pub(crate) fn scan_checkpoints(&self) -> Result<(), CheckpointError> {
-        let (storage, data) = (self.storage.as_ref(), self.data_dir.as_path());
+        let storage = self.storage.as_ref();
+        let data = self.data_dir.as_path();
         for group in store::groups(storage, data)? {
             let dir = store::group_dir(data, group);
             if let Err(error) = store::sync_names(storage, data, group) {
@@ -73,6 +75,7 @@ impl Core {
                 }
                 self.reporter.note("unlisted", dir.clone(), error.to_string());
             }
+
             match store::load(storage, data, group) {
                 Ok(Some(loaded)) => {
                     for checkpoint in loaded.older.iter().chain([&loaded.newest]) {
@@ -169,6 +172,7 @@ impl Core {
                 return Err(OpenError::Io { path: dir.to_path_buf(), action: "list the logs", source });
             }
         };
+
         let mut found = Vec::new();
         for entry in entries {
             let path = dir.join(&entry.name);
@@ -208,6 +212,7 @@ mod tests {
         for name in ["7", "07"] {
             disk.storage().create_dir(&Path::new("/data/checkpoints").join(name)).unwrap();
         }
+
         disk.inject(Fault::next(Operation::SyncDir, Failure::Io).on_path("checkpoints/7"));
         let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(0)) };
         let engine = Engine::open(disk.storage(), Path::new("/data"), options).unwrap();

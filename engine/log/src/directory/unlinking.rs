@@ -58,6 +58,7 @@ impl Core {
                     tracing::warn!(path = %path.display(), %error, "cannot unlink a segment; retrying later");
                 }
             }
+
             let stays = outcome.is_err_and(|error| error.kind() != ErrorKind::NotFound);
             if !stays {
                 self.open_files.close(key);
@@ -66,6 +67,7 @@ impl Core {
             due.files.pop();
             self.retention.unlink_done(key, stays.then_some(end));
         }
+
         for log in touched {
             self.remove_empty_dirs(log);
         }

@@ -93,6 +93,7 @@ impl Engine {
             }
             recover_embedded(&self.core, log, &self.starts.known(log)?)
         })?;
+
         starts::mark_known_end(&mut writer, &recovery);
         self.starts.record_damage(&writer, &recovery)?;
         Ok((BatchLog::new(Arc::clone(self), writer), recovery))
@@ -187,6 +188,7 @@ impl BatchLog {
         let _fencing = self.fences_on_panic();
         let bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
         self.check_space(&mut state, bytes).map_err(|error| AppendManyError { done: Vec::new(), error })?;
+
         let stamped: Vec<_> = batches.iter().map(|batch| (batch, stamp(now))).collect();
         let appended = state.writer.append_many(&stamped);
         if appended.is_err() {
@@ -259,9 +261,11 @@ impl BatchLog {
         // One trim at a time, or a recorded start could be recorded lower again.
         let trimming = locked(&self.inner.trimming);
         self.make_durable()?;
+
         // Other threads append while this writes and syncs the record.
         let known = self.known_with_start(to)?;
         self.inner.engine.starts.record(known)?;
+
         let mut state = self.state();
         let _fencing = self.fences_on_panic();
         state.writer.raise_start(to)?;
@@ -279,9 +283,12 @@ impl BatchLog {
         if self.inner.reader.durable_end() < state.writer.state().end {
             state.writer.sync_target().run()?;
         }
+
         let mut known = state.writer.state();
         if to > known.end {
-            let (asked, start, end) = (to, known.start, known.end);
+            let asked = to;
+            let start = known.start;
+            let end = known.end;
             return Err(LogError::OutOfRange { log: state.writer.log(), asked, start, end }.into());
         }
         if to == known.end && to > known.start {
@@ -290,6 +297,7 @@ impl BatchLog {
             rolled.map_err(|error| state.writer.as_log_error(error))?;
             known = state.writer.state();
         }
+
         known.start = known.start.max(to);
         let known = LogCheckpoint::new(state.writer.log(), state.writer.config(), known);
         Ok(LogCheckpoint { damage: state.writer.damage(), ..known })
@@ -350,9 +358,11 @@ impl BatchLog {
         let mut state = self.state();
         let _fencing = self.fences_on_panic();
         self.write_group(&mut state, &mut group.pending);
+
         let zeros = state.writer.prefill_ahead();
         let job = state.writer.sync_target();
         drop(state);
+
         let mut failed = match zeros {
             Ok(()) if job.is_empty() => None,
             Ok(()) => job.run().err().map(EmbeddedError::from),
@@ -362,6 +372,7 @@ impl BatchLog {
             }
             Err(_) => Some(self.inner.queue.unknown()),
         };
+
         let any_failed = failed.is_some();
         let for_others =
             if let Some(EmbeddedError::Sync(error)) = &failed { error.for_another() } else { None };
@@ -390,6 +401,7 @@ impl BatchLog {
         } else {
             write_many(&mut state.writer, group, &self.inner.queue);
         }
+
         if group.iter().any(|pending| pending.outcome.as_ref().is_some_and(Result::is_err)) {
             state.until_space_check = 0;
         }
@@ -407,6 +419,7 @@ fn write_many(writer: &mut LogWriter, group: &mut [Pending], queue: &Queue) {
         if batches.is_empty() {
             return;
         }
+
         let (done, error) = match writer.append_many(&batches) {
             Ok(done) => (done, None),
             Err(AppendManyError { done, error }) => (done, Some(error)),
@@ -415,6 +428,7 @@ fn write_many(writer: &mut LogWriter, group: &mut [Pending], queue: &Queue) {
         let failed = error.map(|error| Err(EmbeddedError::from(error)));
         let mut outcomes = done.into_iter().map(|appended| Ok(Some(appended))).chain(failed);
         let mut answered = 0_usize;
+
         for pending in rest.iter_mut() {
             if pending.batch.is_some() {
                 pending.outcome = outcomes.next().or_else(|| unknown.then(|| Err(queue.unknown())));

@@ -50,16 +50,19 @@ impl Engine {
         if let Some(name) = OF_NODES.into_iter().find(|name| storage.facts(&dir.join(name)).is_ok()) {
             return Err(OpenError::OfNode { dir: dir.to_path_buf(), name });
         }
+
         let (data, mut laps) = DataDirectory::open(storage, dir, options, Mode::Embedded)?;
         let starts = LogStarts::new(&data.core);
         removal::finish_all(&data.core, &starts)?;
         starts.look();
+
         let engine = Self {
             data,
             starts,
             #[cfg(feature = "encryption")]
             allows_encryption: Mutex::new(false),
         };
+
         laps.lap("starts");
         engine.opened(laps);
         Ok(Arc::new(engine))
@@ -86,7 +89,8 @@ impl Engine {
     /// Closes the directory to releases that know no encryption.
     #[cfg(feature = "encryption")]
     pub(crate) fn allow_encryption(&self) -> Result<(), OpenError> {
-        let (core, mut is_done) = (&self.core, locked(&self.allows_encryption));
+        let core = &self.core;
+        let mut is_done = locked(&self.allows_encryption);
         if !*is_done {
             let raise = || core.identity.raise_format(core.storage.as_ref(), &core.data_dir);
             core.reserve.with_reserve(raise, IdentityError::is_full)?;

@@ -124,6 +124,7 @@ impl Queue {
                 waker.sleep().unwrap_or(Err(AppendError::Fenced { log: self.log }.into()))
             }
         };
+
         let mut waiting = locked(&self.waiting);
         if waiting.spare_wakers.len() < SPARE_WAKERS_MAX {
             waiting.spare_wakers.push(waker);
@@ -167,6 +168,7 @@ impl Drop for Group<'_> {
             let outcome = pending.outcome.filter(|outcome| !panicking || outcome.is_err());
             pending.waker.wake(Wake::Done(outcome.unwrap_or_else(|| Err(self.queue.unknown()))));
         }
+
         let mut waiting = locked(&self.queue.waiting);
         waiting.spare_list = std::mem::take(&mut self.pending);
         let next = waiting.pending.first().map(|pending| Arc::clone(&pending.waker));

@@ -52,7 +52,8 @@ fn removed_log(entry: &DirEntry) -> Option<LogId> {
 
 /// Removes a log whose handles have ended. The log cannot be opened meanwhile.
 pub(super) fn remove(core: &Core, starts: &LogStarts, log: LogId) -> Result<(), LogError> {
-    let (from, to) = (core.log_dir(log), removed_dir(&core.data_dir, log));
+    let from = core.log_dir(log);
+    let to = removed_dir(&core.data_dir, log);
     match core.storage.rename(&from, &to) {
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {
             create_dir_durably(core.storage.as_ref(), &core.data_dir, &to).map_err(failed(&to, "make"))?;
@@ -72,6 +73,7 @@ pub(super) fn finish(core: &Core, starts: &LogStarts, log: LogId) -> Result<(), 
         for holder in [&core.generation_dir(log), &core.data_dir] {
             if_there(core.storage.sync_dir(holder)).map_err(failed(holder, "sync"))?;
         }
+
         let_go(core, &dir, entries)?;
         let own = core.log_dir(log);
         if let Some(entries) = if_there(core.storage.list(&own)).map_err(failed(&own, "list"))? {
@@ -81,6 +83,7 @@ pub(super) fn finish(core: &Core, starts: &LogStarts, log: LogId) -> Result<(), 
             core.storage.sync_dir(&own).map_err(failed(&own, "sync"))?;
         }
     }
+
     let keys = key_copies::dir(&core.data_dir, log);
     key_copies::remove(core.storage.as_ref(), &core.data_dir, log).map_err(failed(&keys, "remove"))?;
     starts.forget(log).map_err(Box::new)?;
@@ -88,6 +91,7 @@ pub(super) fn finish(core: &Core, starts: &LogStarts, log: LogId) -> Result<(), 
         if_there(core.storage.remove_dir(&dir)).map_err(failed(&dir, "remove"))?;
         core.storage.sync_dir(&core.data_dir).map_err(failed(&core.data_dir, "sync"))?;
     }
+
     starts.set_leaving(log, false);
     core.remove_empty_dirs(log);
     Ok(())

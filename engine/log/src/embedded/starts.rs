@@ -137,6 +137,7 @@ impl LogStarts {
         for checkpoint in loaded.older.iter().chain([&loaded.newest]) {
             self.core.retention.named(checkpoint, KEPT);
         }
+
         starts.alone = loaded.older.is_none();
         let entries = loaded.bad.iter().map(|(entry, _)| *entry).chain([loaded.newest.applied]);
         starts.index = newest_index(entries);
@@ -147,18 +148,20 @@ impl LogStarts {
 
     /// No checkpoint is valid: takes the starts from the segment files.
     fn restore(&self, starts: &mut Starts) -> Result<(), CheckpointError> {
-        let (storage, dir) =
-            (self.core.storage.as_ref(), store::group_dir(&self.core.data_dir, GroupId::META));
+        let storage = self.core.storage.as_ref();
+        let dir = store::group_dir(&self.core.data_dir, GroupId::META);
         let entries = store::list(storage, &dir)?;
         let read = |entry: &EntryId| Some((*entry, store::read(storage, &dir, GroupId::META, *entry).err()?));
         let bad: Vec<_> = entries.iter().filter_map(read).collect();
         let is_lost = |(_, fault): &(EntryId, CheckpointFault)| {
             table::of_fault(*fault).verdict == CheckpointAction::PassOver
         };
+
         if bad.iter().filter(|bad| is_lost(bad)).count() < entries.len() {
             // The disk gives a checkpoint now that it refused before.
             return self.load_recorded(starts);
         }
+
         self.take_all_from_files(starts)?;
         // Above the damaged ones: they must not be overwritten, and must not be the newest
         // afterwards.
@@ -167,6 +170,7 @@ impl LogStarts {
         for (path, said) in &starts.unlisted {
             self.core.reporter.note("unlisted", path.clone(), said.clone());
         }
+
         match self.write(starts).and_then(|()| self.write(starts)) {
             Ok(()) => starts.alone = false,
             Err(error) => {
@@ -190,6 +194,7 @@ impl LogStarts {
             action: "list the logs",
             source: io::Error::other(error),
         })?;
+
         for log in logs {
             if starts.logs.contains_key(&log) {
                 continue;
@@ -220,6 +225,7 @@ impl LogStarts {
         let mut bases: Vec<Offset> =
             files.filter_map(|entry| segment::parse_file_name(&entry.name)).collect();
         bases.sort_unstable();
+
         let newest = bases.iter().rev().find_map(|base| self.evidence_of(log, *base));
         Ok(bases.first().zip(newest).map(|(start, newest)| LogState {
             start: *start,
@@ -262,6 +268,7 @@ impl LogStarts {
         if damage.is_empty() || recovery.read_only.is_some() {
             return Ok(());
         }
+
         let known = {
             let starts = locked(&self.state);
             starts.logs.get(&writer.log()).is_some_and(|known| known.damage == damage)
@@ -269,6 +276,7 @@ impl LogStarts {
         if known {
             return Ok(());
         }
+
         let known = LogCheckpoint::new(writer.log(), writer.config(), writer.state());
         self.record(LogCheckpoint { damage, ..known })
     }
@@ -279,13 +287,16 @@ impl LogStarts {
         if self.core.sessions.latest(log.log).is_some_and(|latest| latest.is_removed()) {
             return Err(LogError::Removed { log: log.log }.into());
         }
+
         self.load(&mut starts)?;
-        let (id, index) = (log.log, starts.index);
+        let id = log.log;
+        let index = starts.index;
         // A read-only log ends where the disk stopped giving data. The older record may be the only
         // one of its true end.
         if let Some(before) = starts.logs.get(&id).filter(|before| before.state.end > log.state.end) {
             log.state = LogState { start: log.state.start, ..before.state.clone() };
         }
+
         let before = starts.logs.insert(id, log);
         if let Err(error) = self.write(&mut starts) {
             // Otherwise the next record, for another log, would contain it.
@@ -296,6 +307,7 @@ impl LogStarts {
             };
             return Err(error.into());
         }
+
         if starts.alone {
             match self.write(&mut starts) {
                 Ok(()) => starts.alone = false,
@@ -321,9 +333,11 @@ impl LogStarts {
             self.take_all_from_files(starts)?;
         }
         if let Some((path, said)) = starts.unlisted.first() {
-            let (path, source) = (path.clone(), io::Error::other(said.clone()));
+            let path = path.clone();
+            let source = io::Error::other(said.clone());
             return Err(CheckpointError::Io { path, action: "list every log", source });
         }
+
         let checkpoint = next_checkpoint(starts);
         let mut kept = self.core.place_checkpoint(&checkpoint)?;
         self.displace_bad(starts);
@@ -338,11 +352,13 @@ impl LogStarts {
         if starts.bad.is_empty() {
             return;
         }
+
         let dir = store::group_dir(&self.core.data_dir, GroupId::META);
         for (entry, fault) in &starts.bad {
             let row = table::of_fault(*fault).name;
             self.core.displace(row, &dir.join(store::file_name(*entry)), &fault.to_string());
         }
+
         if let Ok(there) = store::list(self.core.storage.as_ref(), &dir) {
             starts.bad.retain(|(entry, _)| there.contains(entry));
         }

@@ -151,6 +151,7 @@ impl ChannelKeys {
         if !batch::is_encrypted(&bytes) {
             return Ok(bytes.freeze());
         }
+
         let key = batch::key_id(&bytes).ok_or(CUT_SHORT)?;
         batch::decrypt_with(bytes, self.get(key)?.opener()).ok_or(KeyError::Forged { key })
     }

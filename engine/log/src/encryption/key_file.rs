@@ -49,7 +49,8 @@ pub fn name_of(key: KeyId, master: MasterKeyId) -> String {
 #[must_use]
 pub fn parse_name(name: &str) -> Option<(KeyId, MasterKeyId)> {
     let (key, master) = name.strip_suffix(".key")?.split_once('-')?;
-    let (key, master) = (key.parse().ok()?, master.parse().ok()?);
+    let key = key.parse().ok()?;
+    let master = master.parse().ok()?;
     (name == name_of(key, master)).then_some((key, master))
 }
 
@@ -95,6 +96,7 @@ pub fn read_all(storage: &dyn Storage, dir: &Path) -> io::Result<KeyFiles> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         entries => entries?,
     };
+
     for ids in entries.iter().filter_map(|entry| parse_name(&entry.name)) {
         match if_there(read(storage, dir, ids))? {
             Some(Some(key)) => files.keys.push(key),
@@ -102,6 +104,7 @@ pub fn read_all(storage: &dyn Storage, dir: &Path) -> io::Result<KeyFiles> {
             None => {}
         }
     }
+
     files.keys.sort_by_key(|key| (key.number, key.id, key.master));
     Ok(files)
 }

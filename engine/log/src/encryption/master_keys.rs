@@ -26,6 +26,7 @@ impl MasterKeys {
             if text.is_empty() || text.starts_with(b"#") {
                 continue;
             }
+
             let invalid = || KeyError::MasterKeyText { line };
             let bytes = Zeroizing::new(STANDARD.decode(text).map_err(|_| invalid())?);
             keys.add(bytes.as_slice().try_into().map_err(|_| invalid())?);
@@ -109,7 +110,8 @@ impl MasterKeys {
     /// # Errors
     /// [`KeyError::MasterKeyMissing`].
     pub fn wrap(&self, key: &ChannelKey, master: MasterKeyId) -> Result<WrappedKey, KeyError> {
-        let (id, number) = (key.id(), key.number());
+        let id = key.id();
+        let number = key.number();
         let sealed = self.secret(master)?.seal(&context(id, number), key.bytes());
         Ok(WrappedKey { id, number, master, sealed: first_bytes(&sealed) })
     }
@@ -143,6 +145,7 @@ impl MasterKeys {
         let mut closed = wrapped.iter().filter(|key| !opened.contains_key(&key.id));
         let needed: BTreeSet<_> =
             closed.clone().map(|key| key.master).filter(|id| !self.contains(*id)).collect();
+
         match closed.next() {
             None => Ok(opened.into_values().collect()),
             Some(key) if needed.is_empty() => Err(KeyError::KeyDamaged { key: key.id }),

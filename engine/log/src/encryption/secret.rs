@@ -123,7 +123,8 @@ impl Secret {
     /// The reverse of [`Secret::seal`]. `None` for another key, another context or changed bytes.
     pub(super) fn unseal(&self, context: &[u8], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let (salt, text) = sealed.split_first_chunk::<SALT_BYTES>()?;
-        let (len, mut text) = (text.len().checked_sub(TAG_BYTES)?, Zeroizing::new(text.to_vec()));
+        let len = text.len().checked_sub(TAG_BYTES)?;
+        let mut text = Zeroizing::new(text.to_vec());
         let is_right = self.decrypt(Purpose::Seal, salt, context, &mut text);
         text.truncate(len);
         is_right.then_some(text)

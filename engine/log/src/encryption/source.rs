@@ -98,6 +98,7 @@ fn run(command: &str, timeout: Duration, text: &mut Vec<u8>) -> io::Result<()> {
     let spawned = shell.process_group(0).spawn();
     let mut child = spawned.map_err(|error| io::Error::other(format!("cannot run /bin/sh: {error}")))?;
     let collected = collect(&mut child, timeout, text);
+
     // Until the wait, no other process can get this id.
     if child.try_wait()?.is_none() && kill_process_group(Pid::from_child(&child), Signal::KILL).is_ok() {
         child.wait()?;
@@ -107,7 +108,8 @@ fn run(command: &str, timeout: Duration, text: &mut Vec<u8>) -> io::Result<()> {
 
 /// Reads until the command exits. The end of its output may never come, if it has started an agent.
 fn collect(child: &mut Child, timeout: Duration, text: &mut Vec<u8>) -> io::Result<()> {
-    let (begun, mut output) = (Instant::now(), child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
+    let begun = Instant::now();
+    let mut output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     fcntl_setfl(&output, OFlags::NONBLOCK)?;
     while begun.elapsed() < timeout {
         let status = child.try_wait()?;

@@ -49,6 +49,7 @@ fn all_formats_have_the_bytes_of_another_implementation() {
             (Ok(plain()), Ok(vector("plain")))
         );
     }
+
     assert_eq!(keys.checksum(42).unwrap().to_be_bytes(), vector("checksum")[..]);
     assert_eq!(key.seal(b"alice", b"secret"), vector("sealed"));
     assert_eq!(*keys.unseal(b"alice", &vector("sealed")).unwrap(), b"secret");
@@ -57,29 +58,36 @@ fn all_formats_have_the_bytes_of_another_implementation() {
 
 #[test]
 fn no_changed_or_shortened_bytes_are_accepted() {
-    let ((_, keys), stored, file) = (keys(), vector("given"), vector("file"));
+    let (_, keys) = keys();
+    let stored = vector("given");
+    let file = vector("file");
     let flipped = |bytes: &Bytes, at: usize| {
         let mut bytes = bytes.to_vec();
         bytes[at] ^= 1;
         Bytes::from(bytes)
     };
+
     for at in PREFIX_BYTES..stored.len() {
         let error = keys.decrypt_bytes(flipped(&stored, at)).unwrap_err().to_string();
         assert!(error.starts_with(if (61..69).contains(&at) { "E1902" } else { "E1903" }), "{at}: {error}");
         assert!(keys.decrypt_bytes(stored.slice(..at.max(23))).is_err());
     }
+
     for at in 0..file.len() {
         assert_eq!((key_file::decode(&flipped(&file, at)), key_file::decode(&file[..at])), (None, None));
     }
+
     let promoted = WrappedKey { number: 9, ..wrapped() };
     assert_eq!(masters().open_all(&[promoted]).unwrap_err(), KeyError::KeyDamaged { key: promoted.id });
 }
 
 #[test]
 fn no_producer_sends_ciphertext_and_no_reader_takes_it_for_records() {
-    let (bytes, refusal) = (vector("given"), BatchError::Attributes { bits: 1 << 15 });
+    let bytes = vector("given");
+    let refusal = BatchError::Attributes { bits: 1 << 15 };
     assert_eq!(Batch::parse(bytes.clone(), BatchLimits::CAP), Err(refusal));
     assert_eq!(AnyBatch::parse(bytes.clone(), BatchLimits::CAP), Err(refusal));
+
     let batch =
         Batch::parse_stored(bytes, BatchLimits { batch_bytes_max: vector("plain").len() }, false).unwrap();
     assert!(batch.producer().is_some() && Records::of(&batch).is_err());
@@ -91,13 +99,15 @@ fn no_producer_sends_ciphertext_and_no_reader_takes_it_for_records() {
 
 #[test]
 fn a_salt_repeats_only_for_the_same_batch() {
-    let ((key, _), batch) = (keys(), Batch::copied(plain()));
+    let (key, _) = keys();
+    let batch = Batch::copied(plain());
     let random = || key.encrypt_random(&plain(), &SystemEntropy).unwrap().salt();
     assert_ne!(random(), random());
     assert_ne!(
         key.encrypt_computed(batch.in_transaction().as_ref()).salt(),
         key.encrypt_computed(&plain()).salt()
     );
+
     let moved = AnyBatch::parse(batch.stamped_bytes(Offset(99), LeaderEpoch(4)), BatchLimits::CAP).unwrap();
     assert_eq!(key.encrypt_computed(&moved).bytes()[CHAIN_FROM..], vector("computed")[CHAIN_FROM..]);
 }
@@ -128,7 +138,9 @@ fn master_keys_are_lines_of_base64_that_no_message_repeats() {
 /// durable after one more sync, and a power cut then destroyed it.
 #[test]
 fn a_key_file_that_a_failed_sync_has_left_is_written_again() {
-    let (disk, dir, key) = (SimDisk::new(1), Path::new("/"), wrapped());
+    let disk = SimDisk::new(1);
+    let dir = Path::new("/");
+    let key = wrapped();
     let copy = disk.storage().open(&dir.join(key_file::name(&key)), OpenMode::CreateNew).unwrap();
     copy.write_at(Position::ZERO, &[&key_file::encode(&key)]).unwrap();
     disk.crash(Crash::FailedSyncs);

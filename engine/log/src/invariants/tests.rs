@@ -43,7 +43,9 @@ fn batch() -> Batch {
 }
 
 fn append(writer: &mut LogWriter, entry: u64) -> Result<Appended, AppendError> {
-    let (raft_index, append_time, leader_epoch) = (RaftIndex(entry), TimestampMs(1), LeaderEpoch(1));
+    let raft_index = RaftIndex(entry);
+    let append_time = TimestampMs(1);
+    let leader_epoch = LeaderEpoch(1);
     writer.append(&batch(), AppendStamp { raft_index, append_time, leader_epoch, chain: None })
 }
 
@@ -51,9 +53,11 @@ fn append(writer: &mut LogWriter, entry: u64) -> Result<Appended, AppendError> {
 fn breaks(invariant: LogInvariant, change: impl FnOnce(&mut LogWriter)) {
     let engine = engine();
     let open = |log| engine.open_log(log, CONFIG, None).unwrap().0;
-    let (mut writer, mut other) = (open(LOG), open(OTHER));
+    let mut writer = open(LOG);
+    let mut other = open(OTHER);
     let before = [1, 2].map(|entry| append(&mut writer, entry).unwrap());
     change(&mut writer);
+
     let failed = (3..9).find_map(|entry| append(&mut writer, entry).err());
     let Some(AppendError::Broken(found)) = failed else { panic!("{invariant:?}: {failed:?}") };
     assert_eq!((found.log, found.invariant), (LOG, invariant), "{found}");
@@ -143,7 +147,9 @@ fn a_checkpoint_that_nobody_could_read_is_not_written() {
         let core = Arc::clone(&writer.shared.core);
         let mut state = writer.state();
         state.epochs = vec![(LeaderEpoch(2), Offset(0)), (LeaderEpoch(1), Offset(1))];
-        let (producers, damage) = (ProducerTable::new(), Vec::new());
+
+        let producers = ProducerTable::new();
+        let damage = Vec::new();
         let logs = vec![LogCheckpoint {
             log: LOG,
             config: CONFIG,
@@ -153,6 +159,7 @@ fn a_checkpoint_that_nobody_could_read_is_not_written() {
             compacted: Compacted::default(),
             closed: false,
         }];
+
         let checkpoint = Checkpoint {
             group: GroupId(1),
             applied: EntryId::default(),
@@ -162,6 +169,7 @@ fn a_checkpoint_that_nobody_could_read_is_not_written() {
             logs,
             state: bytes::Bytes::new(),
         };
+
         let failed = core.place_checkpoint(&checkpoint).unwrap_err();
         assert!(matches!(failed, CheckpointError::Broken(_)), "{failed}");
         let dir = store::group_dir(&core.data_dir, checkpoint.group);

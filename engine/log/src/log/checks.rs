@@ -33,6 +33,7 @@ impl SegmentFacts {
             SegmentState::Sealed => 2,
             SegmentState::Fenced => 3,
         };
+
         let filled = self.state.after(SegmentEvent::Filled);
         check(filled.is_some(), LogInvariant::SealsActive, number, 0)?;
         self.state = filled.unwrap_or(self.state);

@@ -110,9 +110,11 @@ impl Compacted {
     }
 
     fn reach(&mut self, keys: Offset, tombstones: Offset) {
-        (self.keys, self.tombstones) = (self.keys.max(keys), self.tombstones.max(tombstones));
+        self.keys = self.keys.max(keys);
+        self.tombstones = self.tombstones.max(tombstones);
         if self.waiting <= self.tombstones {
-            (self.waiting, self.waited_ms) = (self.keys, 0);
+            self.waiting = self.keys;
+            self.waited_ms = 0;
         }
     }
 }
@@ -213,7 +215,8 @@ impl Compaction {
                 let Some(current) = started(frames, || Frames::begin(shared, *next))? else {
                     return Ok(CompactionStep::Waiting);
                 };
-                let (keys, lookup) = (&mut self.keys, &mut self.lookup);
+                let keys = &mut self.keys;
+                let lookup = &mut self.lookup;
                 let read = current.read(shared, bytes_max, |walked, batch| {
                     // After the last key that fits, the other records wait for the next run.
                     if walked.ends() > *next && !keys.is_full() {
@@ -223,6 +226,7 @@ impl Compaction {
                         if seeded!(CompactAborted) && role != Role::Outside {
                             role = Role::Ended(TransactionEnd::Committed);
                         }
+
                         *next = walked.ends();
                         if let Ok(stored) = StoredBatch::parse(batch, BatchLimits::CAP) {
                             keys.note(&self.reader.decrypt(stored)?, role)?;
@@ -230,6 +234,7 @@ impl Compaction {
                     }
                     Ok(ControlFlow::Continue(()))
                 })?;
+
                 if read == 0 {
                     *frames = None;
                 }
@@ -247,12 +252,14 @@ impl Compaction {
                     shared.compacted().reach(self.new.end, self.tombstones);
                     return Ok(CompactionStep::Done);
                 }
+
                 let begin = || Ok(Frames::begin(shared, *at)?.map(|frames| Rewriting::new(shared, frames)));
                 let Some(current) = started(rewriting, begin)? else { return Ok(CompactionStep::Waiting) };
                 let rules = Rules { reader: &self.reader, keys: &self.keys, tombstones: self.tombstones };
                 let step = current.step(shared, &rules, &mut self.lookup, bytes_max)?;
                 if step == CompactionStep::Done {
-                    (*at, *rewriting) = (current.frames.end, None);
+                    *at = current.frames.end;
+                    *rewriting = None;
                     return Ok(CompactionStep::Working { read: 0, written: 0 });
                 }
                 Ok(step)

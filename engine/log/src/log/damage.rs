@@ -32,6 +32,7 @@ impl Damage {
         if range.start >= range.end || self.covers(&range) {
             return false;
         }
+
         let mut merged = range;
         self.ranges.retain(|known| {
             let apart = known.end < merged.start || merged.end < known.start;
@@ -41,6 +42,7 @@ impl Damage {
             }
             apart
         });
+
         let at = self.ranges.partition_point(|known| known.start < merged.start);
         self.ranges.insert(at, merged);
         true

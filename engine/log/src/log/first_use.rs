@@ -78,10 +78,12 @@ impl LogShared {
             }
             return Ok(());
         }
+
         let mending = self.mending();
         if segment.facts().inspection == Inspection::Done {
             return Ok(());
         }
+
         self.quarantine_covered(segment.base)?;
         let examined = self.examine(segment, self.neighbours(segment)?);
         drop(mending);
@@ -93,9 +95,12 @@ impl LogShared {
         let view = self.view();
         self.not_ended(&view)?;
         if !view.segments.contains(segment.base) {
-            let (asked, start, end) = (segment.base, view.start, view.end);
+            let asked = segment.base;
+            let start = view.start;
+            let end = view.end;
             return Err(ReadError::OutOfRange { log: self.id, asked, start, end });
         }
+
         let next = view.segments.next_base(segment.base);
         Ok(Neighbours {
             before: view.segments.base_before(segment.base),
@@ -116,6 +121,7 @@ impl LogShared {
         let whole = footer.last_offset.plus(1) == near.next
             && self.leads_in(file, begin, footer.index_position)?
             && self.leads_on(footer.chain_end, near);
+
         if !whole {
             return Ok(None);
         }
@@ -141,6 +147,7 @@ impl LogShared {
         if !near.next_is_segment {
             return near.chain_at_end == Some(chain_end);
         }
+
         let header = self.open_at(near.next).and_then(|next| segment::read_header(next.file.as_ref()));
         header.is_ok_and(|header| header.is_some_and(|header| header.chain_start == chain_end))
     }
@@ -153,6 +160,7 @@ impl LogShared {
         let mut recovery = Recovery::new(&self.core, self.id);
         let listed = Listed { base: segment.base, path: segment.path(), place: MarkSide::BelowMark };
         let mut taken = recovery.take_sealed(&listed, near.next, chain).map(|_| ());
+
         if let Err(LogError::Io { source, .. }) = &taken
             && source.kind() == ErrorKind::NotFound
         {
@@ -161,6 +169,7 @@ impl LogShared {
             recovery.lost(&listed.path, segment.base, near.next);
             taken = Ok(());
         }
+
         // The bytes or the name of the file may have changed.
         self.core.open_files.close((self.id, segment.base));
         let facts = recovery.segments.last_used().map(|known| known.facts().clone());
@@ -168,12 +177,14 @@ impl LogShared {
         for range in &report.damage {
             self.mark_damaged(range.clone());
         }
+
         self.note_unread(&report.unread);
         if report.unread.contains(&(segment.base..near.next)) {
             let said = report.findings.iter().find_map(|finding| finding.error.clone());
             let source = io::Error::other(said.unwrap_or_default());
             taken = Err(LogError::Io { path: listed.path, action: "read the header or footer of", source });
         }
+
         let mut known = segment.facts();
         let first = known.inspection == Inspection::Due;
         match &taken {
@@ -181,6 +192,7 @@ impl LogShared {
             Ok(()) => *known = facts.unwrap_or_else(|| sealed(segment.base, Position::ZERO, None)),
             Err(_) => known.inspection = Inspection::Refused,
         }
+
         drop(known);
         let has_bad_header = report.findings.iter().any(|finding| finding.seen == Seen::BrokenHeader);
         if taken.is_ok() || first {
@@ -252,6 +264,7 @@ impl LogShared {
             self.view().segments.remove(base);
             recovery.quarantine(&path, "its name is an offset inside another segment").map_err(unusable)?;
         }
+
         self.core.reporter.found_late(recovery.report());
         Ok(())
     }
@@ -271,11 +284,13 @@ impl LogShared {
             (view.segment_at(base), view.next_base(base))
         };
         let Some(segment) = segment else { return Ok(false) };
+
         if self.file_damage().iter().any(|range| range.start < next && base < range.end) {
             // Exports fail several times a second, and trims wait for each attempt. So only scrubs retry.
             let is_marked = self.has_bad_header(base);
             return Ok(!is_marked && self.check_header(&segment));
         }
+
         {
             let mut facts = segment.facts();
             if facts.state != SegmentState::Sealed || facts.unsynced.is_some() || facts.replaced.is_some() {

@@ -72,6 +72,7 @@ impl LogShared {
         if header.is_some_and(|header| self.is_header_of(segment, &header)) {
             return false;
         }
+
         let _mending = self.mending();
         self.mend_header(segment)
     }
@@ -80,16 +81,19 @@ impl LogShared {
     /// replace the file meanwhile.
     pub(super) fn mend_header(&self, segment: &Segment) -> bool {
         let Some(damaged) = self.open_damaged(segment) else { return false };
-        let (log, path) = (self.id, segment.path());
+        let log = self.id;
+        let path = segment.path();
         let first = segment.base..segment.base.plus(1);
         let written = self.original_header(segment, &damaged).and_then(|header| {
             header.map(|header| self.write_header(segment, &damaged.file, &header)).transpose()
         });
+
         if matches!(written, Ok(Some(()))) {
             tracing::warn!(%log, file = %path.display(), "rewrote a damaged segment header");
             self.forget_bad_header(&first);
             return true;
         }
+
         let is_new = self.mark_bad_header(first);
         if is_new {
             let error = written.err().map(|error| error.to_string());
@@ -107,9 +111,11 @@ impl LogShared {
             let is_written = facts.end > segment.base && facts.state != SegmentState::Fenced;
             (is_current && is_written).then_some((facts.end, facts.end_position))?
         };
+
         if self.core.mode != Mode::Consensus || !self.keeps(segment.base) {
             return None;
         }
+
         let file = self.core.storage.open(&segment.path(), OpenMode::ReadWrite).ok()?;
         let mut stored = [0; SEGMENT_HEADER_BYTES];
         let read = file.read_at(Position::ZERO, &mut stored);
@@ -117,7 +123,9 @@ impl LogShared {
         if SegmentHeader::decode(&stored).is_ok_and(|header| self.is_header_of(segment, &header)) {
             return None;
         }
-        let (tag, base) = (self.tag, segment.base);
+
+        let tag = self.tag;
+        let base = segment.base;
         let file = Salvage::new(Arc::new(BufferedFile { file, buffer: Arc::clone(&self.buffer), base }));
         Some(DamagedFile { file, tag, base, end, end_position, stored })
     }
@@ -134,11 +142,15 @@ impl LogShared {
         {
             return Ok(Some(header));
         }
-        let (cluster, log, base) = (self.core.identity.cluster, self.id, segment.base);
+
+        let cluster = self.core.identity.cluster;
+        let log = self.id;
+        let base = segment.base;
         let before = self.view().segments.base_before(base);
         let before = before.and_then(|before| self.footer_of(before)).map(|footer| footer.chain_end);
         let stored = damaged.stored.get(48..).and_then(|rest| rest.first_chunk::<8>());
         let stored = stored.map(|bytes| Chain(u64::from_le_bytes(*bytes)));
+
         for chain_start in [before, stored, Some(Chain::ZERO)].into_iter().flatten() {
             if let Some(append_time) = damaged.first_append_if_whole(chain_start)? {
                 return Ok(Some(SegmentHeader {
@@ -162,6 +174,7 @@ impl LogShared {
         late.sealed_bytes = FIRST_FRAME.get();
         self.core.reporter.found_late(late);
         file.write_at(Position::ZERO, &[&header.encode()])?;
+
         // Only the writer syncs any other segment, because only it may learn that frames were lost.
         let is_sealed = segment.facts().state == SegmentState::Sealed;
         if is_sealed { file.sync() } else { Ok(()) }
@@ -186,7 +199,8 @@ impl DamagedFile {
     /// The append time of the first frame, if all frames are as they were appended and continue
     /// `chain_start`. Such a file has no digest.
     fn first_append_if_whole(&self, chain_start: Chain) -> io::Result<Option<TimestampMs>> {
-        let (mut walk, mut first) = (self.walk(Some(chain_start)), None);
+        let mut walk = self.walk(Some(chain_start));
+        let mut first = None;
         while let Step::Frame(walked) = walk.step()?
             && walked.batch.is_some()
             && walked.header.kind == APPENDED

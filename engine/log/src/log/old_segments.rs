@@ -66,7 +66,8 @@ impl Extent {
     /// The base of the oldest segment among the newest that have at least `kept` together. `size` gets
     /// the base and the end of a segment.
     fn newest_with(&self, kept: u64, mut size: impl FnMut(Offset, Offset) -> u64) -> Offset {
-        let (mut sum, mut end) = (0_u64, self.end);
+        let mut sum = 0_u64;
+        let mut end = self.end;
         for base in self.bases.iter().rev() {
             sum = sum.saturating_add(size(*base, end));
             if sum >= kept {
@@ -171,10 +172,12 @@ impl OldSegments {
         if let Some(newest) = extent.newest.as_ref().filter(|newest| newest.base == base) {
             return newest.facts().end_position.get();
         }
+
         let known = self.known.entry(base).or_default();
         if let Some(bytes) = known.bytes {
             return bytes;
         }
+
         let path = reader.shared.path.join(segment::file_name(base));
         match reader.shared.core.storage.facts(&path) {
             Ok(facts) => known.bytes = Some(facts.len),
@@ -192,14 +195,17 @@ impl OldSegments {
         if self.begun(reader, base).is_some_and(|begun| begun >= time) {
             return false;
         }
+
         let next = extent.bases.iter().find(|next| **next > base).copied();
         if next.and_then(|next| self.begun(reader, next)).is_some_and(|begun| begun < time) {
             return true;
         }
+
         let end = next.unwrap_or(extent.end);
         // If the next file was lost since then, the segment ends before this offset.
         let known = self.known.get(&base).and_then(|known| known.ended).filter(|(known, _)| *known == end);
         let ended = known.or_else(|| Some((end, last_append(reader, base, end)?)));
+
         // More records may follow in the newest one.
         if next.is_some() {
             self.known.entry(base).or_default().ended = ended;
@@ -238,6 +244,7 @@ fn last_append(reader: &LogReader, base: Offset, end: Offset) -> Option<Timestam
     if segment.facts().end < end {
         return None;
     }
+
     let last = end.get().checked_sub(1).map(Offset).filter(|last| *last >= base)?;
     let open = shared.open_segment(&segment).ok()?;
     match shared.locate(&segment, &open, last).ok()? {

@@ -47,7 +47,8 @@ impl DataDirectory {
 
     /// Reserves a log. Fails if it is already open, since two writers would both write to it.
     fn reserve(&self, log: LogId, config: LogConfig) -> Result<Reservation<'_>, LogError> {
-        let (min, max) = (LogConfig::SEGMENT_BYTES_MIN, LogConfig::SEGMENT_BYTES_MAX);
+        let min = LogConfig::SEGMENT_BYTES_MIN;
+        let max = LogConfig::SEGMENT_BYTES_MAX;
         if !(min..=max).contains(&config.segment_bytes) {
             return Err(LogError::SegmentBytes { log, found: config.segment_bytes, min, max });
         }
@@ -57,7 +58,8 @@ impl DataDirectory {
     fn give_writer(&self, log: LogId, config: LogConfig, recovered: Recovered) -> (LogWriter, LogRecovery) {
         let dir_made = !recovered.segments.is_empty();
         let Standing { start, end, chain, append_time, epochs } = recovered.standing;
-        let (segments, segment_bytes) = (recovered.segments, config.segment_bytes);
+        let segments = recovered.segments;
+        let segment_bytes = config.segment_bytes;
         let view = View {
             start,
             end,
@@ -70,16 +72,19 @@ impl DataDirectory {
             ended: None,
             transactions: Default::default(),
         };
+
         let shared = Arc::new(LogShared::new(Arc::clone(&self.core), log, view, recovered.damage));
         shared.note_unread(&recovered.report.unread);
         if recovered.report.read_only.is_some() {
             shared.fence();
         }
+
         self.core.sessions.opened(log, shared.session, &shared);
         if !recovered.trimmed.is_empty() {
             self.core.retention.release_files(log, &recovered.trimmed);
             self.core.unlink_unnamed_of(log);
         }
+
         let writer = LogWriter {
             shared,
             config,

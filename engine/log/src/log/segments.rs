@@ -218,7 +218,8 @@ impl Segments {
     /// The segment that begins at `base`.
     pub(crate) fn get(&mut self, base: Offset, log_end: Offset) -> Option<Arc<Segment>> {
         let end = self.next_base(base).unwrap_or(log_end);
-        let (slot, dir) = (self.by_base.get_mut(&base)?, &self.dir);
+        let slot = self.by_base.get_mut(&base)?;
+        let dir = &self.dir;
         let unseen = || Arc::new(Segment::new(base, dir, SegmentFacts::unseen(end)));
         Some(Arc::clone(slot.get_or_insert_with(unseen)))
     }

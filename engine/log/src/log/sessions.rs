@@ -90,6 +90,7 @@ impl LogSessions {
             before.as_ref().is_none_or(|known| known.removers == 0),
             "no removal begins while log {log} is reserved"
         );
+
         // Outside the lock: this may drop the last handle, which takes the lock.
         if let Some(before) = before.and_then(|known| known.session()) {
             before.end(Ended::Reopened);

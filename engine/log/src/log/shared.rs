@@ -248,7 +248,8 @@ impl LogShared {
     /// Creates the directory of the log. Under consensus, the next [`LogShared::sync_dir`] syncs its parents: all groups of
     /// the node would wait for a sync here, and the raft log has the records until a checkpoint.
     pub(crate) fn create_dir(&self) -> io::Result<()> {
-        let (storage, base) = (self.core.storage.as_ref(), &self.core.data_dir);
+        let storage = self.core.storage.as_ref();
+        let base = &self.core.data_dir;
         match self.core.mode {
             Mode::Embedded => create_dir_durably(storage, base, &self.path),
             Mode::Consensus => {
@@ -276,13 +277,16 @@ impl LogShared {
         if created == durable {
             return Ok(());
         }
+
         self.core.storage.sync_dir(&self.path)?;
         if is_new {
             sync_parents(self.core.storage.as_ref(), &self.core.data_dir, &self.path)?;
         }
+
         let mut dir = locked(&self.dir);
         // The directory is created once, before its first file.
-        (dir.durable, dir.is_new) = (dir.durable.max(created), false);
+        dir.durable = dir.durable.max(created);
+        dir.is_new = false;
         Ok(())
     }
 

@@ -71,11 +71,15 @@ pub fn compare(storage: &dyn Storage, one: &LogFiles, other: &LogFiles) -> Resul
         Pair { one: Copied::open(storage, one, &counter)?, other: Copied::open(storage, other, &counter)? };
     let ranges = [pair.one.range()?, pair.other.range()?];
     let [a, b] = &ranges;
-    let (start, end) = (a.start.max(b.start), a.end.min(b.end));
-    let (mut equal_to, mut difference) = (None, None);
+    let start = a.start.max(b.start);
+    let end = a.end.min(b.end);
+    let mut equal_to = None;
+    let mut difference = None;
+
     if start < end {
         (equal_to, difference) = pair.bisect(start, end)?;
     }
+
     Ok(Comparison {
         ranges,
         equal_to,
@@ -105,8 +109,11 @@ impl Pair<'_> {
         start: Offset,
         end: Offset,
     ) -> Result<(Option<Offset>, Option<[FrameAt; 2]>), OfflineError> {
-        let (mut low, mut high) = (start, end);
-        let (mut equal_to, mut difference) = (None, None);
+        let mut low = start;
+        let mut high = end;
+        let mut equal_to = None;
+        let mut difference = None;
+
         // Starts with the last offset: if it is equal, everything is equal.
         let mut at = Offset(end.get().saturating_sub(1));
         while low < high {
@@ -137,6 +144,7 @@ impl Pair<'_> {
                 at = other.records.start;
                 continue;
             }
+
             let same = one.records == other.records && one.chain == other.chain;
             return Ok(if same { Look::Same(one.records.end) } else { Look::Differs([one, other]) });
         }
@@ -177,6 +185,7 @@ impl<'a> Copied<'a> {
             .map(|segment| Rungs { base: segment.base, path: segment.path.clone(), opened: None })
             .collect();
         let nothing = || OfflineError::NothingHere { path: files.dir.clone() };
+
         // Another cluster gives the log another tag, but its history may be the same.
         let tag = match files.tag() {
             Some(tag) => Some(tag),
@@ -198,7 +207,8 @@ impl<'a> Copied<'a> {
     }
 
     fn opened(&mut self, at: usize) -> Result<Option<(&mut Opened, &Path)>, OfflineError> {
-        let (storage, tag) = (self.storage, self.tag);
+        let storage = self.storage;
+        let tag = self.tag;
         let Some(rungs) = self.segments.get_mut(at) else { return Ok(None) };
         if rungs.opened.is_none() {
             let path = &rungs.path;
@@ -212,6 +222,7 @@ impl<'a> Copied<'a> {
             let known = index.into_iter().map(|entry| (entry.offset, entry.position.get())).collect();
             rungs.opened = Some(Opened { file, limit, known });
         }
+
         let path = rungs.path.as_path();
         Ok(rungs.opened.as_mut().map(|opened| (opened, path)))
     }
@@ -234,6 +245,7 @@ impl<'a> Copied<'a> {
         let tag = self.tag;
         let Some((opened, path)) = self.opened(at)? else { return Ok(None) };
         opened.find(tag, Offset(u64::MAX)).map_err(failed(path, "read"))?;
+
         let Some((_, last)) = opened.known.last_key_value() else { return Ok(None) };
         let mut walk = opened.walk(tag, *last);
         let mut end = None;
@@ -251,7 +263,8 @@ impl Opened {
 
     /// The first valid batch that ends above `offset`.
     fn find(&mut self, tag: LogTag, offset: Offset) -> io::Result<Option<Walked>> {
-        let (mut low, mut high) = (FIRST_FRAME.get(), self.limit);
+        let mut low = FIRST_FRAME.get();
+        let mut high = self.limit;
         loop {
             if let Some((_, position)) = self.known.range(..=offset).next_back() {
                 low = low.max(*position);
@@ -264,6 +277,7 @@ impl Opened {
             if high.saturating_sub(low) <= WALK_BYTES {
                 break;
             }
+
             let middle = low.midpoint(high);
             let next = self.walk(tag, middle).resync()?.filter(|walked| walked.position.get() < high);
             match next {
@@ -276,6 +290,7 @@ impl Opened {
                 None => high = middle,
             }
         }
+
         let mut walk = self.walk(tag, low);
         let mut last = None;
         let found = loop {
@@ -287,6 +302,7 @@ impl Opened {
                 last = Some(walked);
             }
         };
+
         // The next lookup continues at the last frame seen.
         if let (None, Some(last)) = (&found, last) {
             self.known.insert(last.begins(), last.position.get());

@@ -62,15 +62,18 @@ pub fn dump(
         } else {
             look.segment(storage, at, segment, Detail::Runs);
         }
+
         let mut dumping = Dumping { storage, files, wanted, out };
         if dumping.take(&mut look.verdict, &mut done)?.is_break() {
             return Ok(());
         }
+
         progress(segment.len);
         if next.is_some_and(|next| next >= wanted.end) {
             return Ok(());
         }
     }
+
     look.end_of_log();
     let mut dumping = Dumping { storage, files, wanted, out };
     dumping.take(&mut look.verdict, &mut done).map(|_| ())
@@ -96,6 +99,7 @@ impl Dumping<'_> {
                 return Ok(ControlFlow::Break(()));
             }
         }
+
         for (segment, _, map) in verdict.maps.get(*done..).unwrap_or_default() {
             *done += 1;
             if self.files.is_asked(segment.base) && self.segment(&segment.path, map)?.is_break() {
@@ -113,6 +117,7 @@ impl Dumping<'_> {
             if records.end <= wanted.start || records.start >= wanted.end {
                 continue;
             }
+
             let mut walk =
                 Walk::new(file.as_ref(), tag, Depth::Headers, Position(range.start), range.end, None);
             while let Step::Frame(walked) = walk.step().map_err(failed(path, "read"))? {
@@ -121,15 +126,20 @@ impl Dumping<'_> {
                 {
                     return Ok(ControlFlow::Break(()));
                 }
+
                 let Some(batch) = walked.batch else { continue };
                 if batch.end() <= wanted.start || batch.base_offset >= wanted.end {
                     continue;
                 }
+
                 let at = walked.position.get().saturating_add(wide(FRAME_HEADER_BYTES));
                 let mut bytes = vec![0; narrow(batch.len)];
                 file.read_at(Position(at), &mut bytes).map_err(failed(path, "read"))?;
-                let (position, appended) = (walked.position, walked.header.append_time);
-                let (bytes, chain) = (Bytes::from(bytes), walked.header.chain);
+
+                let position = walked.position;
+                let appended = walked.header.append_time;
+                let bytes = Bytes::from(bytes);
+                let chain = walked.header.chain;
                 let raft_index = walked.header.raft_index;
                 let found = Dumped::Batch { path, position, raft_index, appended, bytes, chain };
                 if (self.out)(found).is_break() {

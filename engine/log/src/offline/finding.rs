@@ -25,7 +25,9 @@ pub struct Finding {
 /// Turns a part into a finding about the file at `path`.
 pub(super) fn finding(path: &Path, log: Option<LogId>, part: &Part) -> Option<Finding> {
     let (why, offsets) = part.label.torn().map(|why| (why, None)).or(part.label.bad())?;
-    let (path, why, offsets) = (path.to_path_buf(), why.clone(), offsets.cloned());
+    let path = path.to_path_buf();
+    let why = why.clone();
+    let offsets = offsets.cloned();
     Some(Finding { path, log, bytes: part.bytes.clone(), offsets, why })
 }
 

@@ -52,6 +52,7 @@ pub fn outline(
         }
         None => None,
     };
+
     let (end, chain_end) = match footer {
         Some(footer) => (footer.last_offset.plus(1), Some(footer.chain_end)),
         None => {

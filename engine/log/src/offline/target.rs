@@ -193,6 +193,7 @@ pub fn find(storage: &dyn Storage, path: &Path) -> Result<Target, OfflineError> 
         findings: Vec::new(),
         is_complete: false,
     };
+
     let mut dirs = Vec::new();
     let only = match storage.list(path) {
         Ok(entries) => {
@@ -210,12 +211,14 @@ pub fn find(storage: &dyn Storage, path: &Path) -> Result<Target, OfflineError> 
         }
         Err(source) => return Err(failed(path, "list")(source)),
     };
+
     if target.data_dir.is_none() {
         target.data_dir = dirs.first().and_then(|dir| data_dir_of(storage, dir));
     }
     if target.data_dir.is_none() && only.is_none() && is_logs_of_data(storage, path) {
         target.data_dir = Some(parent(path).to_path_buf());
     }
+
     let whole = target
         .data_dir
         .as_deref()
@@ -225,6 +228,7 @@ pub fn find(storage: &dyn Storage, path: &Path) -> Result<Target, OfflineError> 
         let log = target.log_files(storage, dir, only)?;
         target.logs.push(log);
     }
+
     if target.logs.is_empty() && !whole {
         return Err(OfflineError::NothingHere { path: path.to_path_buf() });
     }
@@ -232,6 +236,7 @@ pub fn find(storage: &dyn Storage, path: &Path) -> Result<Target, OfflineError> 
         target.check_key_files(storage)?;
         target.add_lost_logs(storage);
     }
+
     target.logs.sort_by_key(|files| files.log);
     Ok(target)
 }
@@ -251,6 +256,7 @@ fn log_dirs(storage: &dyn Storage, root: &Path, found: &mut Vec<PathBuf>) -> Res
             }
         }
     }
+
     found.sort();
     Ok(())
 }
@@ -307,6 +313,7 @@ impl Target {
                 of_identity = Some((data.join("identity"), error.to_string(), is_newer));
             }
         }
+
         let groups = store::groups(storage, data).unwrap_or_else(|error| {
             self.findings.extend(unlisted(error));
             Vec::new()
@@ -318,6 +325,7 @@ impl Target {
                 self.findings.extend(unlisted(error));
                 Vec::new()
             });
+
             for entry in entries {
                 match store::read(storage, &dir, group, entry) {
                     Ok(checkpoint) => newest = newest.or(Some(checkpoint)),
@@ -331,6 +339,7 @@ impl Target {
             }
             self.checkpoints.extend(newest);
         }
+
         let of_data = |checkpoint: &Checkpoint| checkpoint.group != GroupId::META;
         // A damaged checkpoint may have contained logs that the others do not contain.
         self.is_complete = self.findings.is_empty() && self.checkpoints.iter().any(of_data);
@@ -384,12 +393,15 @@ impl Target {
         dir: PathBuf,
         only: Option<&Path>,
     ) -> Result<LogFiles, OfflineError> {
-        let (mut segments, mut foreign, mut asked) = (Vec::new(), Vec::new(), None);
+        let mut segments = Vec::new();
+        let mut foreign = Vec::new();
+        let mut asked = None;
         let listed = match storage.list(&dir) {
             Ok(entries) => entries,
             Err(_) if only.is_some() => Vec::new(),
             Err(source) => return Err(failed(&dir, "list")(source)),
         };
+
         for entry in listed {
             let path = dir.join(&entry.name);
             match segment::parse_file_name(&entry.name) {
@@ -409,6 +421,7 @@ impl Target {
                 Some(_) | None => foreign.push(entry),
             }
         }
+
         if let Some(path) = only.filter(|_| asked.is_none()) {
             // The file has another name, so it is examined alone.
             let file = storage.open(path, OpenMode::Read).map_err(failed(path, "open"))?;
@@ -419,6 +432,7 @@ impl Target {
             asked = Some(base);
             foreign.clear();
         }
+
         segments.sort_by_key(|segment| segment.base);
         let headers: Vec<_> = segments.iter().map(|segment| header_at(storage, &segment.path)).collect();
         let (cluster, log, consensus) = whose(storage, &dir, &segments, &headers);
@@ -431,13 +445,16 @@ impl Target {
             Durability::Unnamed => true,
             Durability::Nothing => consensus,
         };
+
         let is_identified = here.is_some() && self.identity.is_some();
         let cluster = self.identity.map(|identity| identity.cluster).or(cluster);
         for (segment, header) in segments.iter_mut().zip(headers) {
             let context = Context { cluster, log, base: Some(segment.base), ..Context::default() };
             segment.is_misplaced = header.is_some() && is_misplaced(storage, &segment.path, &context);
         }
-        let (unproven_from, only) = (self.unproven_from(log, &known).filter(|_| consensus), asked);
+
+        let unproven_from = self.unproven_from(log, &known).filter(|_| consensus);
+        let only = asked;
         Ok(LogFiles {
             dir,
             log,
@@ -458,11 +475,13 @@ impl Target {
         let Some(data) = &self.data_dir else { return };
         for checkpoint in &self.checkpoints {
             for found in &checkpoint.logs {
-                let (log, state) = (found.log, &found.state);
+                let log = found.log;
+                let state = &found.state;
                 let is_here = self.logs.iter().any(|files| files.log == Some(log));
                 if state.start >= state.end || is_here || storage.list(&removed_dir(data, log)).is_ok() {
                     continue;
                 }
+
                 let consensus = checkpoint.group != GroupId::META;
                 let known = self.known(log);
                 self.logs.push(LogFiles {
@@ -535,6 +554,7 @@ fn whose(
             None => votes.push((owner, 1)),
         }
     }
+
     // `max_by_key` returns the last maximum. The order is reversed, so that the first one wins.
     let most = votes.iter().rev().max_by_key(|((_, log), count)| (*count, named == Some(*log)));
     let Some(((cluster, log), _)) = most.copied() else { return (None, None, false) };

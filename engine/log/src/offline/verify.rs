@@ -119,6 +119,7 @@ pub fn verify(storage: &dyn Storage, target: &Target, progress: &mut dyn FnMut(u
         verified.below_start.extend(verdict.below_start);
         verified.not_judged.extend(verdict.not_judged);
     }
+
     verified.files = target.files();
     verified.bytes = target.bytes();
     verified
@@ -148,12 +149,14 @@ pub(super) fn verify_with(
             progress(found.len);
         }
     }
+
     look.end_of_log();
     let verdict = &mut look.verdict;
     verdict.damage.retain(|finding| is_asked(files, &finding.path));
     verdict.torn.retain(|finding| is_asked(files, &finding.path));
     verdict.below_start.retain(|finding| is_asked(files, &finding.path));
     verdict.maps.retain(|(found, _, _)| files.is_asked(found.base));
+
     let ends = not_judged(files, verdict);
     verdict.not_judged = ends.or(verdict.not_judged.take());
     look.verdict
@@ -165,6 +168,7 @@ fn not_judged(files: &LogFiles, verdict: &LogVerdict) -> Option<Unjudged> {
     if files.known != Durability::Nothing {
         return None;
     }
+
     let of = |path: &Path, what| Some(Unjudged { path: path.to_path_buf(), log: files.log, what });
     match (files.only, files.segments.first()) {
         (Some(_), _) => {
@@ -278,6 +282,7 @@ impl Look<'_> {
             self.below_start(storage, found, end, detail);
             return;
         }
+
         let has_durable = mark != DurableMark::Exactly(Position::ZERO);
         let cursor = self.cursor.take().or(start.map(|offset| Cursor { offset, chain: None }));
         if let Some(cursor) = &cursor
@@ -287,6 +292,7 @@ impl Look<'_> {
             let path = self.files.dir.join(segment::file_name(cursor.offset));
             self.find(&path, NOWHERE, Some(cursor.offset..found.base), Why::Missing);
         }
+
         let before =
             cursor.as_ref().filter(|cursor| cursor.offset == found.base).and_then(|cursor| cursor.chain);
         let context = Context {
@@ -299,6 +305,7 @@ impl Look<'_> {
             split: self.state.and_then(|(state, _)| active_position(state)).map(|(_, position)| position),
             detail,
         };
+
         let map = match self.map_with_tail(storage, found, &context) {
             Ok(map) => map,
             Err(error) => {
@@ -308,6 +315,7 @@ impl Look<'_> {
                 return;
             }
         };
+
         self.take_parts(found, &map);
         if has_durable {
             self.against_the_one_before(found, &map, cursor.as_ref());
@@ -349,10 +357,12 @@ impl Look<'_> {
         end: Option<Offset>,
         detail: Detail,
     ) {
-        let (cluster, log) = (self.files.cluster, self.files.log);
+        let cluster = self.files.cluster;
+        let log = self.files.log;
         let base = Some(found.base);
         let context =
             Context { cluster, log, base, end, mark: DurableMark::WholeFile, detail, ..Context::default() };
+
         match mapped(storage, &found.path, &context) {
             Ok(map) => {
                 let bad = map.bad().filter_map(|part| finding(&found.path, log, part));
@@ -360,7 +370,8 @@ impl Look<'_> {
                 self.verdict.maps.push((found.clone(), context, map));
             }
             Err(error) => {
-                let (path, why) = (found.path.clone(), Why::unreadable(&error));
+                let path = found.path.clone();
+                let why = Why::unreadable(&error);
                 let unread = Finding { path, log, bytes: 0..found.len, offsets: None, why };
                 self.verdict.below_start.push(unread);
             }
@@ -411,6 +422,7 @@ impl Look<'_> {
             Some(_) if consensus => true,
             Some(_) | None => from < state.end,
         };
+
         if lost {
             let path = self.files.dir.join(segment::file_name(from));
             self.find(&path, NOWHERE, Some(from..state.end), Why::Missing);
@@ -435,6 +447,7 @@ impl Look<'_> {
                 here.then_some((records.end, chain))
             });
             let bytes = place.map_or(found.len..found.len, |place| place..place);
+
             if there != Some((state.end, state.chain)) && whole(place.unwrap_or(found.len)) {
                 let found_chain = there.map(|(_, chain)| chain.get());
                 let why =
@@ -442,6 +455,7 @@ impl Look<'_> {
                 broken.push((found.path.clone(), bytes, why));
             }
         }
+
         for (path, bytes, why) in broken {
             self.find(&path, bytes, None, why);
         }

@@ -29,6 +29,7 @@ fn retries_within_the_window_are_duplicates() {
     for batch in 0..6 {
         assert_eq!(offer(&mut table, stamp(0, batch * 10, 10), &mut end), SequenceCheck::Append);
     }
+
     for batch in 1..6 {
         let SequenceCheck::Duplicate(kept) = table.check(&stamp(0, batch * 10, 10)) else {
             panic!("not a duplicate")
@@ -36,6 +37,7 @@ fn retries_within_the_window_are_duplicates() {
         assert_eq!(kept.base_offset, Offset(u64::try_from(batch).unwrap() * 10));
         assert_eq!(kept.last_offset, Offset(u64::try_from(batch).unwrap() * 10 + 9));
     }
+
     assert_eq!(table.check(&stamp(0, 0, 10)), SequenceCheck::OutOfOrder { expected: 60 });
     assert_eq!(
         table.check(&stamp(0, 10, 9)),
@@ -82,7 +84,8 @@ fn sequences_go_round() {
 /// Story: a node refused the first batch of a producer, and the log accepted its second one.
 #[test]
 fn an_unknown_producer_begins_at_zero() {
-    let (mut table, mut end) = (ProducerTable::new(), 0);
+    let mut table = ProducerTable::new();
+    let mut end = 0;
     assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), SequenceCheck::Unknown);
     assert!(!table.may_have_forgotten(ProducerId(7)));
     assert_eq!(offer(&mut table, stamp(0, 0, 1), &mut end), SequenceCheck::Append);
@@ -106,6 +109,7 @@ fn the_producer_silent_longest_is_evicted() {
         let stamp = ProducerStamp { id: ProducerId(id), epoch: 0, first_sequence: 0, count: 1 };
         table.record(&stamp, Offset(0), Chain(0), TimestampMs(1_000 - (id % 7)));
     }
+
     assert_eq!(table.len(), PRODUCERS_MAX);
     assert_eq!(
         table.check(&ProducerStamp { id: ProducerId(6), epoch: 0, first_sequence: 9, count: 1 }),
@@ -166,6 +170,7 @@ proptest! {
             let stamp = ProducerStamp { id: ProducerId(id), epoch, first_sequence: 0, count };
             table.record(&stamp, Offset(5), Chain(6), TimestampMs(time));
         }
+
         let mut out = FieldWriter::new();
         out.put(&table);
         let bytes = out.into_bytes();
@@ -187,6 +192,7 @@ fn producers_that_do_not_rise_are_refused() {
         out.put(&None::<ProducerId>);
         decoded(&out.into_bytes())
     };
+
     let refused = Err(MalformedField { field: "producers", problem: "not in ascending order" });
     assert!(of(&[3, 4]).is_ok());
     assert_eq!(of(&[4, 4]), refused);

@@ -78,6 +78,7 @@ impl Log {
         let (log, _) = engine.open_log(id, retention.config())?;
         let stored = read()?;
         engine.allow_encryption()?;
+
         let newest = match stored.keys.newest() {
             Some(newest) if stored.files.keys.iter().all(|key| key.master == stored.master) => newest.clone(),
             older => {
@@ -86,6 +87,7 @@ impl Log {
                 master_keys.open(&master_keys.new_key(stored.master, number, &SystemEntropy)?)?
             }
         };
+
         let all: ChannelKeys = stored.keys.iter().cloned().chain([newest.clone()]).collect();
         let wrapped =
             all.iter().map(|key| master_keys.wrap(key, stored.master)).collect::<Result<Vec<_>, _>>()?;
@@ -120,14 +122,17 @@ impl Stored {
 
     /// Steps 4 and 5.
     fn replace(&self, engine: &Engine, log: LogId, keys: &[WrappedKey]) -> io::Result<()> {
-        let (storage, copies) = (engine.storage().as_ref(), key_copies::copies(engine.dir(), log));
+        let storage = engine.storage().as_ref();
+        let copies = key_copies::copies(engine.dir(), log);
         for copy in &copies {
             create_dir_durably(storage, engine.dir(), copy)?;
             keys.iter().try_for_each(|key| key_file::write(storage, copy, key))?;
         }
+
         for (key, _) in &self.files.damaged {
             tracing::warn!(%log, %key, "replaced a damaged key file from its other copy");
         }
+
         let found =
             self.files.keys.iter().map(|key| (key.id, key.master)).chain(self.files.damaged.iter().copied());
         for (key, master) in found.filter(|(_, master)| *master != self.master) {

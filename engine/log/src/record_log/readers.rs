@@ -74,6 +74,7 @@ impl Readers {
             };
             *access = Access::Closed { end };
         }
+
         let followers = std::mem::take(&mut *locked(&self.followers));
         followers.iter().filter_map(Weak::upgrade).for_each(|follower| follower.wake_now());
         true

@@ -154,6 +154,7 @@ impl Records {
                 }
                 continue;
             }
+
             let next = self.next;
             match self.log.with(|reader| (reader.read(next, READ_BYTES), reader.end())) {
                 Ok((Ok(read), _)) if read.batches.is_empty() => return NextItem::Nothing,
@@ -179,7 +180,8 @@ impl Records {
                 Some(Ok(record.into()))
             }
             Some(Err(source)) => {
-                let (offset, next) = (self.next.get(), end.get());
+                let offset = self.next.get();
+                let next = end.get();
                 self.next = *end;
                 self.batch = None;
                 Some(Err(Error::Decode { offset, next, source }))
@@ -197,6 +199,7 @@ impl Records {
             self.has_ended = true;
             Error::Decrypt { offset: self.next.get(), next: end.get(), source }
         })?;
+
         // The engine has verified the checksums, but a newer release may have written the batch.
         let batch = Batch::parse(bytes, BatchLimits::CAP).map_err(RecordsError::from);
         match batch.and_then(|batch| records::Records::of(&batch)) {

@@ -131,12 +131,16 @@ impl Cleaner {
         if !self.is_due(log, now) {
             return Ok(());
         }
+
         let mut segments = match self.segments.try_lock() {
             Ok(segments) => segments,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return Ok(()),
         };
-        let (reader, end, Limits { age, bytes, records }) = (log.reader(), end_of(log), self.limits);
+        let reader = log.reader();
+        let end = end_of(log);
+        let Limits { age, bytes, records } = self.limits;
+
         // A segment that would outlive its records must end, although it is not full.
         if let Some((base, begun)) = segments.active(&reader) {
             let is_long =
@@ -145,12 +149,14 @@ impl Cleaner {
                 log.end_segment(base)?;
             }
         }
+
         let since = age.map(|age| Limit::AppendedSince(before(now, age_ms(age))));
         let limits = [since, bytes.map(Limit::Bytes), records.map(Limit::Records)].into_iter().flatten();
         let start = limits.filter_map(|limit| segments.first_kept(&reader, limit)).max();
         if let Some(start) = start.filter(|start| *start > reader.start()) {
             log.trim(start)?;
         }
+
         self.files.store(log.segments(), Ordering::Release);
         // A check for another limit must not delay this one, or a segment would get more records.
         if let Some(records) = records.filter(|_| end >= self.next_end.load(Ordering::Acquire)) {
@@ -167,6 +173,7 @@ impl Cleaner {
         if log.is_fenced() {
             return false;
         }
+
         let Limits { age, bytes, records } = self.limits;
         bytes.is_some() && log.segments() != self.files.load(Ordering::Acquire)
             || records.is_some() && end_of(log) >= self.next_end.load(Ordering::Acquire)

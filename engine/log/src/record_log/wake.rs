@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn a_late_wake_of_an_earlier_wait_does_nothing() {
         let wake = Wake::default();
-        let (earlier, present) = (wake.arm(None), wake.arm(None));
+        let earlier = wake.arm(None);
+        let present = wake.arm(None);
         wake.wake(earlier);
         assert!(!wake.sleep(Some(Duration::ZERO)));
         wake.wake(present);

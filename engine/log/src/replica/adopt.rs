@@ -46,6 +46,7 @@ impl Engine {
         let dir = core.log_dir(log);
         create_dir_durably(core.storage.as_ref(), &core.data_dir, &dir)?;
         core.retention.spare(&[(log, base)]);
+
         let to = dir.join(segment::file_name(base));
         core.make_way(from, &to).map_err(|error| io::Error::new(error.source.kind(), error))?;
         move_to(core.storage.as_ref(), from, &to)?;
@@ -66,6 +67,7 @@ impl Core {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             opened => opened,
         };
+
         // If the files cannot be compared, the old one is kept in quarantine.
         let compared = old.and_then(|old| {
             let new = self.storage.open(from, OpenMode::Read)?;
@@ -84,6 +86,7 @@ fn begins_with(whole: &dyn File, part: &dyn File) -> io::Result<bool> {
     if len > whole.len()? {
         return Ok(false);
     }
+
     let mut at = 0;
     while at < len {
         let step = narrow((len - at).min(STEP));

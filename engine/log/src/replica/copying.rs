@@ -93,6 +93,7 @@ impl CopyCheck {
             self.verify_header(header)?;
             at = SEGMENT_HEADER_BYTES;
         }
+
         while self.frames.end < self.expected.end {
             let position = Position(self.position + wide(at));
             let bytes = self.pending.get(at..).unwrap_or_default();
@@ -100,12 +101,15 @@ impl CopyCheck {
             let Some(walked) = next.map_err(|fault| CopyFault::Frame { position, fault })? else { break };
             self.frames.take(&walked);
             self.digest = self.digest.with(&walked.header);
-            let (append, max_timestamp) = (walked.header.append_time, self.frames.max_timestamp);
+
+            let append = walked.header.append_time;
+            let max_timestamp = self.frames.max_timestamp;
             let first_append = self.times.map_or(append, |times| times.first_append);
             let last_epoch = walked.batch.as_ref().map_or(LeaderEpoch::ZERO, |batch| batch.leader_epoch);
             self.times = Some(CopiedTimes { first_append, last_append: append, max_timestamp, last_epoch });
             at += narrow(u64::from(walked.header.frame_len));
         }
+
         self.pending.drain(..at);
         self.position += wide(at);
         let arrived = self.position + wide(self.pending.len());
@@ -118,12 +122,14 @@ impl CopyCheck {
     /// [`CopyFault`]: bytes are missing, or the end is not that of the expected segment.
     pub fn finish(self) -> Result<CopiedTimes, CopyFault> {
         self.same_length(self.position + wide(self.pending.len()))?;
-        let (expected, frames) = (&self.expected, &self.frames);
+        let expected = &self.expected;
+        let frames = &self.frames;
         same("its end", expected.end.get().into(), frames.end.get().into())?;
         same("the chain at its end", expected.chain_end.get().into(), frames.chain.get().into())?;
         if let Some(digest) = expected.digest {
             same("the digest of its frames", digest.0.into(), self.digest.0.into())?;
         }
+
         let is_sealed = self.pending == frames.seal_bytes(self.tag);
         same("the number of valid footers", 1, is_sealed.into())?;
         let empty = CopyFault::Differs { what: "the number of its batches", expected: 1, found: 0 };
@@ -153,6 +159,7 @@ impl CopyCheck {
         };
         let header = FrameHeader::decode(head)?;
         header.check_length()?;
+
         if header.is_marker() {
             header.verify(position, &[], self.tag)?;
             return match header.gap() {
@@ -164,6 +171,7 @@ impl CopyCheck {
                 None => Err(FrameFault::Length { found: header.frame_len }),
             };
         }
+
         // Verified before the rest of the frame is awaited, so that a damaged length is found at once.
         header.verify(position, head.get(FRAME_HEADER_BYTES..).unwrap_or_default(), self.tag)?;
         let Some(batch) = bytes.get(FRAME_HEADER_BYTES..narrow(u64::from(header.frame_len))) else {

@@ -125,7 +125,8 @@ impl Engine {
     /// # Errors
     /// [`QuarantineError`]: call again.
     pub fn quarantine_copy(&self, path: &Path, why: &str) -> Result<QuarantinedPiece, QuarantineError> {
-        let (storage, copy) = (self.core.storage.as_ref(), path.with_extension("copy"));
+        let storage = self.core.storage.as_ref();
+        let copy = path.with_extension("copy");
         // A crash may have left a partial copy.
         let cleared = kind_of(storage, &copy).map_or(Ok(()), |kind| remove_tree(storage, &copy, kind));
         cleared
@@ -210,6 +211,7 @@ impl Engine {
                 source,
             });
         }
+
         let kept = self.core.place_checkpoint(checkpoint)?;
         let dir = store::group_dir(&self.core.data_dir, checkpoint.group);
         store::remove_others(self.core.storage.as_ref(), &dir, &kept)?;
@@ -219,6 +221,7 @@ impl Engine {
                 Err(error) => tracing::warn!(%log, %error, "cannot remove a log that no checkpoint names"),
             }
         }
+
         self.core.unlink_unnamed();
         Ok(())
     }
@@ -514,9 +517,12 @@ impl Engine {
         bases.sort_unstable();
         let mut state = LogState::default();
         if let Some(first) = bases.first() {
-            (state.start, state.end, state.active_base) = (*first, *first, *first);
+            state.start = *first;
+            state.end = *first;
+            state.active_base = *first;
             state.chain = self.header_of(log, *first)?.map(|header| header.chain_start).unwrap_or_default();
         }
+
         while let Some(base) = bases.last().copied() {
             self.frames_up_to(log, base, last, |frame| stand_behind(&mut state, base, frame))?;
             if state.active_base == base && state.active_position > FIRST_FRAME {
@@ -525,6 +531,7 @@ impl Engine {
             // This segment was created after entry `last`.
             bases.pop();
         }
+
         let since = state.append_time.0.saturating_sub(kept_ms);
         let mut from = bases.len().saturating_sub(1);
         while let Some(base) = bases.get(from).filter(|_| from > 0) {
@@ -533,13 +540,15 @@ impl Engine {
             }
             from -= 1;
         }
+
         let mut producers = ProducerTable::after_loss();
         for base in bases.iter().skip(from) {
             self.frames_up_to(log, *base, last, |frame| {
                 if let Some(batch) = frame.batch
                     && let Some(stamp) = &producer_of(frame)
                 {
-                    let (chain, append_time) = (frame.header.chain, frame.header.append_time);
+                    let chain = frame.header.chain;
+                    let append_time = frame.header.append_time;
                     producers.record(stamp, batch.base_offset, chain, append_time);
                 }
             })?;
@@ -573,10 +582,12 @@ impl Engine {
         each: &mut dyn FnMut(RaftIndex),
     ) -> Result<Option<(RaftIndex, LeaderEpoch)>, LogError> {
         let LogCheckpoint { log, state, producers, .. } = known;
-        let (tag, mut newest) = (LogTag::of(self.core.identity.cluster, *log), None);
+        let tag = LogTag::of(self.core.identity.cluster, *log);
+        let mut newest = None;
         let mut bases: Vec<Offset> = self.files_of(*log)?.into_iter().map(|(base, _)| base).collect();
         bases.retain(|base| *base >= state.active_base);
         bases.sort_unstable();
+
         for base in bases {
             let is_active = base == state.active_base;
             let from = if is_active { state.active_position.max(FIRST_FRAME) } else { FIRST_FRAME };
@@ -590,6 +601,7 @@ impl Engine {
                     if frame.header.raft_index <= applied {
                         break;
                     }
+
                     stand_behind(state, base, &frame);
                     if let Some(stamp) = &producer_of(&frame) {
                         producers.record(stamp, batch.base_offset, state.chain, state.append_time);
@@ -621,6 +633,7 @@ impl Engine {
                 known.skip_to(frame.begins());
                 gap(next..frame.begins());
             }
+
             next = frame.ends();
             let header = BatchHeader::parse(batch).ok();
             if frame.batch.is_none() || batch.len() <= HEADER_BYTES {
@@ -661,9 +674,11 @@ impl Engine {
         offsets: &Range<Offset>,
         mut take: impl FnMut(&Walked, &Bytes),
     ) -> Result<(), LogError> {
-        let (tag, mut next) = (LogTag::of(self.core.identity.cluster, log), offsets.start);
+        let tag = LogTag::of(self.core.identity.cluster, log);
+        let mut next = offsets.start;
         let mut bases: Vec<Offset> = self.files_of(log)?.into_iter().map(|(base, _)| base).collect();
         bases.sort_unstable();
+
         let first = bases.partition_point(|base| *base <= offsets.start).saturating_sub(1);
         for base in bases.into_iter().skip(first).take_while(|base| *base < offsets.end) {
             self.inspect_file(log, base, "walk", |file| {
@@ -729,7 +744,10 @@ fn stand_behind(state: &mut LogState, base: Offset, frame: &Walked) {
     {
         state.epochs.push((batch.leader_epoch, batch.base_offset));
     }
-    (state.end, state.chain, state.append_time) =
-        (frame.ends(), frame.header.chain, frame.header.append_time);
-    (state.active_base, state.active_position) = (base, frame.end());
+
+    state.end = frame.ends();
+    state.chain = frame.header.chain;
+    state.append_time = frame.header.append_time;
+    state.active_base = base;
+    state.active_position = frame.end();
 }

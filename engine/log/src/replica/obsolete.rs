@@ -58,6 +58,7 @@ impl Engine {
                 view.segments.remove(*base);
             }
         }
+
         self.core.retention.release_files(log, &obsolete);
         self.core.unlink_unnamed_of(log);
         Ok(())
@@ -71,6 +72,7 @@ impl Engine {
         if hole_start >= hole_end || self.core.retention.is_pinned((log, base), covered.end) {
             return Ok(());
         }
+
         let path = self.core.segment_path(log, base);
         let file = self.core.storage.open(&path, OpenMode::ReadWrite);
         let punched = file.and_then(|file| file.punch_hole(hole_start..hole_end));

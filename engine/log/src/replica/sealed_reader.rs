@@ -164,6 +164,7 @@ impl SealedReader {
             let found = batch.map_or(Ok(None), |batch| {
                 first_at_time(batch, cipher, place.offset.max(from), time, newest.get())
             });
+
             if found != Ok(None) {
                 return Ok(Ok(found.map_err(|error| (place.offset, error))));
             }

@@ -81,12 +81,14 @@ impl Engine {
                 | ReadError::Removed { .. } => LogError::CannotServe { log, base: state.start },
             })?;
         }
+
         let dir = self.core.log_dir(log);
         let entries =
             if_there(self.core.storage.list(&dir)).map_err(|source| failed(&dir, "list", source))?;
         let has_active = state.active_position > Position::ZERO;
         let bases = entries.iter().flatten().filter_map(|entry| segment::parse_file_name(&entry.name));
         let mut files: Vec<SegmentFile> = Vec::new();
+
         for base in bases.filter(|base| *base < state.end) {
             let file = if has_active && base == state.active_base {
                 self.active_file(log, base, state)?
@@ -105,6 +107,7 @@ impl Engine {
                 files.push(file);
             }
         }
+
         let mut at = state.start;
         for file in &files {
             if file.base > at {
@@ -178,9 +181,11 @@ impl Engine {
         let sealed = load_sealed(&file, tag).map_err(io)?;
         let (Some(header), Ok((footer, _))) = (header, sealed) else { return Ok(None) };
         let next = self.core.sessions.latest(log).and_then(|shared| shared.view().segments.next_base(base));
+
         if next.is_some_and(|next| next <= footer.last_offset) {
             return Ok(None);
         }
+
         Ok(Some(SegmentFile {
             log,
             base,
@@ -217,6 +222,7 @@ pub fn verify_file(
     if expected.sealed || len < expected.len {
         differs("its length", expected.len, len)?;
     }
+
     verify_header(file, path, cluster, expected)?;
     let tag = LogTag::of(cluster, expected.log);
     let limit = match expected.sealed {
@@ -226,6 +232,7 @@ pub fn verify_file(
         },
         false => expected.len,
     };
+
     let begin = Expected { offset: expected.base, chain: expected.chain_start };
     let (summary, step) = Summary::of_file(file, tag, begin, limit).map_err(io)?;
     if let Step::Fault(fault) = step {
@@ -235,15 +242,18 @@ pub fn verify_file(
             fault,
         });
     }
+
     differs("the end of its frames", limit, summary.end_position.get())?;
     // Only embedded logs have markers, and a manifest never contains an embedded log.
     differs("the number of its markers", 0, summary.markers)?;
     differs("its end", expected.end.get(), summary.end.get())?;
+
     // A log that was copied from a compacted one has gaps, too. But only compaction gives a file a digest.
     if expected.digest.is_some() {
         let digest = Digest::of_file(file, tag, Position(limit)).map_err(io)?;
         differs("the digest of its frames", number(expected.digest), number(digest))?;
     }
+
     differs("the chain at its end", expected.chain_end.get(), summary.chain.get())?;
     if expected.sealed {
         let mut tail = vec![0; narrow(len.saturating_sub(limit))];
@@ -269,6 +279,7 @@ pub fn verified_prefix(
         Err(LogError::Io { source, .. }) => return Err(source),
         Err(_) => return Ok(0),
     }
+
     let begin = Expected { offset: expected.base, chain: expected.chain_start };
     let limit = file.len()?.min(expected.len);
     let (summary, _) = Summary::of_file(file, LogTag::of(cluster, expected.log), begin, limit)?;
@@ -294,6 +305,7 @@ fn verify_header(
         let fault = MalformedField { field: "log", problem: "another log" };
         return Err(LogError::StagedHeader { path: path.to_path_buf(), fault: Box::new(fault.into()) });
     }
+
     differs(path, "its base offset", expected.base.get(), header.base.get())?;
     differs(path, "the chain at its start", expected.chain_start.get(), header.chain_start.get())?;
     differs(path, "its digest", number(expected.digest), number(header.digest))

@@ -112,10 +112,12 @@ impl ReportFile {
                 file
             }
         };
+
         for line in lines {
             text.push_str(&line.to_string());
             text.push('\n');
         }
+
         let bytes = wide(text.len());
         if state.len + bytes <= BYTES_MAX {
             file.write_at(Position(state.len), &[text.as_bytes()])?;
@@ -140,6 +142,7 @@ impl ReportFile {
             Mode::Consensus => "consensus",
             Mode::Embedded => "embedded",
         };
+
         json!({
             "kind": "directory",
             "format": FORMAT,
@@ -188,6 +191,7 @@ fn prune(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
         .filter_map(|entry| entry.name.strip_suffix(".jsonl")?.parse().ok())
         .collect();
     epochs.sort_unstable();
+
     let surplus = epochs.len().saturating_add(1).saturating_sub(REPORTS_KEPT);
     for epoch in epochs.into_iter().take(surplus) {
         storage.remove(&dir.join(file_name(epoch)))?;
@@ -217,6 +221,7 @@ fn log_line(log: &LogRecovery) -> Value {
             })
         })
         .collect();
+
     let quarantined: Vec<Value> = log
         .quarantined
         .iter()
@@ -224,6 +229,7 @@ fn log_line(log: &LogRecovery) -> Value {
             |quarantined| json!({ "from": shown(&quarantined.from), "piece": shown(&quarantined.piece), "bytes": quarantined.bytes }),
         )
         .collect();
+
     let took: serde_json::Map<String, Value> = Phase::ALL
         .iter()
         .filter_map(|(phase, name)| Some(((*name).to_owned(), json!(log.took.0.get(phase)?))))

@@ -75,6 +75,7 @@ impl Reporter {
         if !late.is_clean() {
             self.file.append_log(&late, || self.report());
         }
+
         let mut report = locked(&self.report);
         report.counts.add(&late);
         // The latest entry of that log, which may have been opened several times.

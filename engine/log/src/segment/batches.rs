@@ -96,6 +96,7 @@ fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> 
             taken.faulty = true;
             break;
         }
+
         let Some(frame) = rest.get(..narrow(len)) else {
             taken.longer = Some(narrow(len));
             break;
@@ -106,6 +107,7 @@ fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> 
             taken.faulty = true;
             break;
         }
+
         let expected = taken.next.unwrap_or(from);
         let mut has_records = false;
         if let Some(gap) = header.gap() {
@@ -126,9 +128,11 @@ fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> 
             if batch.end() > limit || (!taken.batches.is_empty() && sum > max_bytes) {
                 break;
             }
+
             has_records = batch.record_count > 0;
             taken.next = Some(batch.end());
         }
+
         let mut frame = rest.split_to(narrow(len));
         // Some clients repeat a fetch for ever that returns a batch without records.
         if has_records {

@@ -31,7 +31,8 @@ impl Digest {
     /// Computes the digest of the frames before `frames_end`. `None` if compaction has removed no record of
     /// them. Bytes that are not a frame count as the end.
     pub(crate) fn of_file(file: &dyn File, tag: LogTag, frames_end: Position) -> io::Result<Option<Self>> {
-        let (mut digest, mut is_compacted) = (Self::default(), false);
+        let mut digest = Self::default();
+        let mut is_compacted = false;
         let mut walk = Walk::new(file, tag, Depth::Headers, FIRST_FRAME, frames_end.get(), None);
         while let super::walk::Step::Frame(walked) = walk.step()? {
             digest = digest.with(&walked.header);

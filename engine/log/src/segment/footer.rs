@@ -123,10 +123,12 @@ impl Footer {
         if bytes.len() != FOOTER_BYTES || fields.only("magic", MAGIC).is_err() {
             return Err(FooterFault::Absent);
         }
+
         let format = fields.get("format")?;
         if format != FORMAT {
             return Err(FooterFault::UnknownFormat { found: format });
         }
+
         fields.only("reserved", 0_u16)?;
         let footer: Self = fields.get("footer")?;
         let expected_len = footer
@@ -134,6 +136,7 @@ impl Footer {
             .get()
             .checked_add(footer.index_bytes())
             .and_then(|len| len.checked_add(wide(FOOTER_BYTES)));
+
         // Entries are at least `INDEX_EVERY` bytes apart. This limits how much of an index is read.
         let frame_bytes = footer.index_position.get().checked_sub(FIRST_FRAME.get());
         let entries_max = frame_bytes.map(|bytes| (bytes / INDEX_EVERY).saturating_add(1));
@@ -160,6 +163,7 @@ impl Footer {
         if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
             return Err(FooterFault::Bad);
         }
+
         let index_len = checked.len().checked_sub(CRC_AT).ok_or(FooterFault::Bad)?;
         let mut fields = FieldReader::new(checked.get(..index_len).ok_or(FooterFault::Bad)?);
         let mut entries = Vec::with_capacity(index_len.div_ceil(INDEX_ENTRY_BYTES));

@@ -132,6 +132,7 @@ impl FrameHeader {
             &self.format.to_le_bytes(),
             &self.kind.to_le_bytes(),
         ];
+
         for field in fields {
             let (slot, behind) = rest.split_at_mut(field.len());
             slot.copy_from_slice(field);
@@ -170,6 +171,7 @@ impl FrameHeader {
             to_prefix.copy_from_slice(prefix);
             return crc32c::crc32c(&covered);
         }
+
         let (before, _) = covered.split_at(FRAME_HEADER_BYTES + 4);
         crc32c::crc32c_append(crc32c::crc32c(before), prefix)
     }
@@ -204,12 +206,14 @@ impl FrameHeader {
         if self.kind > COMPACTED {
             return Err(FrameFault::Kind { found: self.kind });
         }
+
         if self.log_tag != tag {
             return Err(FrameFault::Tag { expected: tag.0, found: self.log_tag.0 });
         }
         if self.durable_to() > position {
             return Err(FrameFault::SyncedTo { found: self.synced_to });
         }
+
         match self.gap() {
             Some(gap) if gap.start >= gap.end => {
                 Err(FrameFault::BaseOffset { expected: gap.end, found: gap.start })

@@ -71,6 +71,7 @@ impl SegmentHeader {
         out.put(&self.log.generation).put(&self.base).put(&self.chain_start).put(&self.append_time);
         out.put(&self.digest.unwrap_or_default()).bytes(&[0; 4]);
         out.put(&crc32c::crc32c(out.as_slice()));
+
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes.copy_from_slice(out.as_slice());
         bytes
@@ -85,7 +86,9 @@ impl SegmentHeader {
         let mut fields = FieldReader::new(fields.bytes("header", SEGMENT_HEADER_BYTES)?);
         let covered = fields.left().split_last_chunk::<4>().map_or(0, |(covered, _)| crc32c::crc32c(covered));
         fields.only("magic", MAGIC)?;
-        let (format, flags) = (fields.get("format")?, fields.get::<u16>("flags")?);
+
+        let format = fields.get("format")?;
+        let flags = fields.get::<u16>("flags")?;
         let partition = fields.get("partition")?;
         let mut header = Self {
             cluster: fields.get("cluster")?,
@@ -95,19 +98,23 @@ impl SegmentHeader {
             append_time: fields.get("append_time")?,
             digest: None,
         };
+
         let digest = fields.get("digest")?;
-        let (reserved, expected) = (fields.get::<[u8; 4]>("reserved")?, fields.get("crc32c")?);
+        let reserved = fields.get::<[u8; 4]>("reserved")?;
+        let expected = fields.get("crc32c")?;
         if expected != covered {
             return Err(HeaderFault::Checksum { expected, found: covered });
         }
         if format != FORMAT {
             return Err(HeaderFault::UnknownFormat { found: format });
         }
+
         match (flags, digest) {
             (0, Digest(0)) => {}
             (1, digest) => header.digest = Some(digest),
             (_, _) => return Err(MalformedField { field: "flags", problem: "unknown" }.into()),
         }
+
         if reserved != [0; 4] {
             return Err(MalformedField { field: "reserved", problem: "not zero" }.into());
         }

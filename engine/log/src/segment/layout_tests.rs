@@ -35,6 +35,7 @@ fn differ_in(source: &str, item: &str, field: &str, one: &[u8], other: &[u8], cr
     if crc {
         allowed.push(place(source, item, "crc32c"));
     }
+
     assert_ne!(one, other);
     assert_ne!(one[allowed[0].clone()], other[allowed[0].clone()], "{item}.{field} is where its table says");
     for at in 0..one.len() {
@@ -54,6 +55,7 @@ fn a_segment_header_is_laid_out_as_its_table_says() {
         append_time: TimestampMs(6),
         digest: Some(Digest(7)),
     };
+
     let other_log =
         |generation, partition| LogId { generation: Generation(generation), partition: Partition(partition) };
     for (field, changed) in [
@@ -67,6 +69,7 @@ fn a_segment_header_is_laid_out_as_its_table_says() {
     ] {
         differ_in(HEADER, "SegmentHeader", field, &base.encode(), &changed.encode(), true);
     }
+
     let bytes = base.encode();
     assert_eq!(&bytes[place(HEADER, "SegmentHeader", "magic")], b"TIDESEGM");
     assert_eq!(bytes[place(HEADER, "SegmentHeader", "format")], [1, 0]);
@@ -118,6 +121,7 @@ fn index_and_footer_are_laid_out_as_their_tables_say() {
         index_position: Position(6),
         log_tag: LogTag(7),
     };
+
     for (field, changed) in [
         ("index_entries", Footer { index_entries: u32::MAX, ..base }),
         ("record_count", Footer { record_count: u64::MAX, ..base }),
@@ -129,13 +133,15 @@ fn index_and_footer_are_laid_out_as_their_tables_say() {
     ] {
         differ_in(FOOTER, "Footer", field, &base.encode(&[]), &changed.encode(&[]), true);
     }
+
     assert_eq!(&base.encode(&[])[place(FOOTER, "Footer", "magic")], b"TIDEFOOT");
     for (field, changed) in [
         ("offset", IndexEntry { offset: Offset(u64::MAX), ..entry }),
         ("position", IndexEntry { position: Position(u64::MAX), ..entry }),
         ("max_before", IndexEntry { max_before: TimestampMs(-1), ..entry }),
     ] {
-        let (one, other) = (base.encode(&[entry]), base.encode(&[changed]));
+        let one = base.encode(&[entry]);
+        let other = base.encode(&[changed]);
         differ_in(FOOTER, "IndexEntry", field, &one[..24], &other[..24], false);
     }
 }

@@ -33,6 +33,7 @@ fn checksum_holds(file: &dyn File, footer: &[u8; FOOTER_BYTES], len: u64) -> io:
     let mut at = index_position.map_or(len, |bytes| u64::from_le_bytes(*bytes));
     let end = len.saturating_sub(4);
     let mut sum = 0;
+
     while at < end {
         let mut bytes = vec![0; narrow((end - at).min(STEP))];
         file.read_at(Position(at), &mut bytes)?;
@@ -51,6 +52,7 @@ pub(crate) fn load_sealed(
         Ok(footer) => footer,
         Err(fault) => return Ok(Err(fault)),
     };
+
     // The footer states this length and matches the file, so the read is bounded even if the file
     // has changed since.
     let len = footer.index_bytes().saturating_add(wide(FOOTER_BYTES));

@@ -93,6 +93,7 @@ impl Summary {
                 max_before: self.max_timestamp,
             });
         }
+
         self.end = batch.end();
         self.end_position = end_position;
         self.chain = chain;
@@ -106,7 +107,9 @@ impl Summary {
     }
 
     const fn reach(&mut self, end_position: Position, end: Offset, chain: Chain) {
-        (self.end_position, self.end, self.chain) = (end_position, end, chain);
+        self.end_position = end_position;
+        self.end = end;
+        self.chain = chain;
     }
 
     /// Encodes the index and the footer that follow the frames.

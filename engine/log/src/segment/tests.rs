@@ -122,16 +122,19 @@ fn a_frame_that_lies_elsewhere_or_changed_does_not_pass() {
             assert!(changed.verify(POSITION, &PREFIX, tag).is_err(), "byte {byte}, bit {bit}");
         }
     }
+
     assert!(good.verify(Position(81), &PREFIX, tag).is_err(), "another place");
     for byte in 0..21 {
         let mut prefix = PREFIX;
         prefix[byte] ^= 1;
         assert!(good.verify(POSITION, &prefix, tag).is_err(), "batch byte {byte}");
     }
+
     let other = LogTag::of(CLUSTER, LogId { partition: Partition(8), ..LOG });
     assert!(matches!(good.verify(POSITION, &PREFIX, other), Err(FrameFault::Tag { .. })));
     let newer = FrameHeader { format: 2, ..good }.sealed(POSITION, &PREFIX);
     assert_eq!(newer.verify(POSITION, &PREFIX, tag), Err(FrameFault::UnknownFormat { found: 2 }));
+
     let unknown = FrameHeader { kind: 2, ..good }.sealed(POSITION, &PREFIX);
     assert_eq!(unknown.verify(POSITION, &PREFIX, tag), Err(FrameFault::Kind { found: 2 }));
     let ahead = FrameHeader { synced_to: Position(81), ..good }.sealed(POSITION, &PREFIX);
@@ -160,6 +163,7 @@ fn a_changed_footer_or_index_does_not_pass() {
         let passed = Footer::decode(tail, len, tag).and_then(|footer| footer.decode_index(&bytes));
         assert!(passed.is_err(), "byte {byte}");
     }
+
     let tail = &good[good.len() - FOOTER_BYTES..];
     assert_eq!(Footer::decode(tail, len + 1, tag), Err(FooterFault::Bad), "not the end of this file");
 }

@@ -114,12 +114,14 @@ impl<'a> Walk<'a> {
         if at >= self.limit {
             return Ok(Step::End);
         }
+
         let Some(head) = self.bytes(at, FRAME_HEADER_BYTES)? else {
             return self.short_rest(at);
         };
         if head.iter().all(|byte| *byte == 0) {
             return Ok(Step::End);
         }
+
         match self.frame(at)? {
             Ok(walked) => {
                 self.go_behind(&walked);
@@ -190,6 +192,7 @@ impl<'a> Walk<'a> {
             Ok(header) => header,
             Err(fault) => return Ok(Err(fault)),
         };
+
         if let Err(fault) = header.check_length() {
             return Ok(Err(fault));
         }
@@ -200,18 +203,22 @@ impl<'a> Walk<'a> {
         if header.end(position).get() > limit {
             return Ok(Err(FrameFault::Short));
         }
+
         let batch_at = at.saturating_add(wide(FRAME_HEADER_BYTES));
         let Some(prefix) = self.bytes(batch_at, PREFIX_BYTES)? else { return Ok(Err(FrameFault::Short)) };
         if let Err(fault) = header.verify(position, prefix, tag) {
             return Ok(Err(fault));
         }
+
         let batch_len = narrow(u64::from(header.frame_len)).saturating_sub(FRAME_HEADER_BYTES);
         let wanted = match self.depth {
             Depth::Headers => BATCH_HEADER_BYTES,
             Depth::Full => batch_len,
         };
-        let (depth, expected) = (self.depth, self.expected);
+        let depth = self.depth;
+        let expected = self.expected;
         let Some(batch) = self.bytes(batch_at, wanted)? else { return Ok(Err(FrameFault::Short)) };
+
         Ok(verify_batch(&header, batch, batch_len, depth, expected).map(|batch| Walked {
             position,
             header,
@@ -247,6 +254,7 @@ impl<'a> Walk<'a> {
         if at.saturating_add(wide(len)) > self.limit {
             return Ok(None);
         }
+
         let buffered = at
             .checked_sub(self.buffer_at)
             .is_some_and(|skip| skip.saturating_add(wide(len)) <= wide(self.buffer.len()));
@@ -255,15 +263,18 @@ impl<'a> Walk<'a> {
             // Keeps the bytes that it has already.
             let known = at.checked_sub(self.buffer_at).map_or(usize::MAX, narrow).min(self.buffer.len());
             self.buffer.drain(..known);
+
             let from = self.buffer.len();
             self.buffer.resize(narrow(whole), 0);
             self.buffer_at = at;
+
             let rest = self.buffer.get_mut(from..).unwrap_or_default();
             if let Err(error) = self.file.read_at(Position(at + wide(from)), rest) {
                 self.buffer.clear();
                 return Err(error);
             }
         }
+
         let skip = narrow(at - self.buffer_at);
         Ok(self.buffer.get(skip..skip + len))
     }
@@ -287,6 +298,7 @@ pub(crate) fn verify_batch(
     {
         return Err(FrameFault::BaseOffset { expected: expected.offset, found: batch.base_offset });
     }
+
     match depth {
         Depth::Headers => {}
         Depth::Full => {

@@ -82,8 +82,10 @@ mod tests {
     #[test]
     fn a_punched_hole_frees_its_space_and_keeps_the_other_bytes() {
         const BYTES: usize = 1 << 20;
-        let (dir, simulated) = (tempfile::tempdir().unwrap(), SimDisk::new(1));
+        let dir = tempfile::tempdir().unwrap();
+        let simulated = SimDisk::new(1);
         simulated.create_dir(dir.path()).unwrap();
+
         let storages: [&dyn Storage; 2] = [&OsStorage, &simulated];
         for storage in storages {
             let file = storage.open(&dir.path().join("file"), OpenMode::CreateNew).unwrap();

@@ -33,6 +33,7 @@ pub fn write_again(file: &dyn File, range: Range<u64>) -> io::Result<()> {
     if range.is_empty() {
         return Ok(());
     }
+
     // The cache keeps pages that were changed after the failed sync until they are clean again.
     file.sync()?;
     for part in split_at_multiples(range, WINDOW_BYTES) {

@@ -50,6 +50,7 @@ pub fn move_to(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result<()> 
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
         renamed => return renamed,
     }
+
     let kind = kind_of(storage, from)?;
     if kind != EntryKind::Directory || storage.facts(to).is_err() {
         let mut staged = OsString::from(to);
@@ -59,6 +60,7 @@ pub fn move_to(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result<()> 
         copy_to(storage, from, &staged, Unreadable::Refuse)?;
         storage.rename(&staged, to)?;
     }
+
     // Also needed if the copy was already there: the process that renamed it may have died before
     // this sync.
     storage.sync_dir(parent(to))?;
@@ -103,6 +105,7 @@ fn copy_directory(
         }
         storage.create_dir(&there(dir)?)?;
     }
+
     let mut refused = Vec::new();
     for (file, kind) in &found.files {
         if *kind != EntryKind::File {
@@ -111,6 +114,7 @@ fn copy_directory(
         }
         refused.extend(copy_file(storage, file, &there(file)?, unreadable)?);
     }
+
     found.directories.iter().rev().try_for_each(|dir| storage.sync_dir(&there(dir)?))?;
     Ok(refused)
 }
@@ -182,6 +186,7 @@ pub(crate) fn remove_tree(storage: &dyn Storage, root: &Path, kind: EntryKind) -
     if kind != EntryKind::Directory {
         return storage.remove(root);
     }
+
     let found = tree(storage, root)?;
     found.files.iter().try_for_each(|(file, _)| storage.remove(file))?;
     for dir in found.directories.iter().rev() {
@@ -232,7 +237,8 @@ mod tests {
 
     #[test]
     fn a_directory_is_moved_whole_to_another_disk_whatever_interrupts_the_move() {
-        let (from, to) = (Path::new("/data/logs/7"), Path::new("/data/moved"));
+        let from = Path::new("/data/logs/7");
+        let to = Path::new("/data/moved");
         let whole = Some(vec![b"one".to_vec(), b"two".to_vec()]);
         let mut stop = 1;
         loop {
@@ -240,11 +246,13 @@ mod tests {
             disk.stop_at(disk.changes() + stop);
             let done = move_to(&disk, from, to).is_ok();
             disk.crash(Crash::LoseUnsynced);
+
             let there = contents(&disk, "/data/moved");
             assert!(there == whole || contents(&disk, "/data/logs/7") == whole, "stopped at change {stop}");
             if disk.facts(from).is_ok() {
                 move_to(&disk, from, to).unwrap();
             }
+
             assert_eq!(contents(&disk, "/data/moved"), whole, "stopped at change {stop}");
             if done {
                 break;
@@ -257,7 +265,8 @@ mod tests {
     /// A killed process may have renamed the copy without syncing the directory.
     #[test]
     fn a_move_made_again_after_a_killed_process_survives_a_power_cut() {
-        let (from, to) = (Path::new("/data/logs/7"), Path::new("/data/moved"));
+        let from = Path::new("/data/logs/7");
+        let to = Path::new("/data/moved");
         let mut stop = 1;
         loop {
             let disk = disk();
@@ -267,6 +276,7 @@ mod tests {
             if disk.facts(from).is_ok() {
                 move_to(&disk, from, to).unwrap();
             }
+
             disk.sync_dir(Path::new("/data/logs")).unwrap();
             disk.crash(Crash::LoseUnsynced);
             let whole = Some(vec![b"one".to_vec(), b"two".to_vec()]);

@@ -69,14 +69,17 @@ impl OpenFiles {
         if let Some(open) = self.get((log, base), session) {
             return Ok(open);
         }
+
         let changes = locked(&self.0).changes;
         let file = Arc::new(Salvage::new(open()?));
         let open = Arc::new(OpenSegment { file, index: OnceLock::new() });
         let mut state = locked(&self.0);
+
         // Another file may have this name now.
         if state.changes != changes {
             return Ok(open);
         }
+
         let closed = state.files.push((log, base, session), Arc::clone(&open));
         // Outside the lock, as in `close_where`.
         drop(state);
@@ -142,11 +145,13 @@ mod tests {
         for base in 0..3 {
             disk.open(&path(base), OpenMode::CreateNew).unwrap();
         }
+
         let files = OpenFiles::new(2);
         let open = |base| files.open(key(base), 1, || disk.open(&path(base), OpenMode::Read)).unwrap();
         let first = open(0);
         open(1);
         assert!(Arc::ptr_eq(&first, &open(0)), "still open");
+
         open(2);
         assert_eq!(files.len(), 2);
         assert!(files.get(key(0), 1).is_some());

@@ -63,6 +63,7 @@ impl Storage for OsStorage {
             OpenMode::ReadWrite => options.read(true).write(true),
             OpenMode::CreateNew => options.read(true).write(true).create_new(true).mode(FILE_MODE),
         };
+
         let file = options.open(path)?;
         if !file.metadata()?.is_file() {
             return Err(io::Error::new(ErrorKind::IsADirectory, "not a regular file"));
@@ -86,11 +87,13 @@ impl Storage for OsStorage {
             } else {
                 EntryKind::Other
             };
+
             entries.push(match entry.file_name().into_string() {
                 Ok(name) => DirEntry { name, kind },
                 Err(name) => DirEntry { name: name.to_string_lossy().into_owned(), kind: EntryKind::Other },
             });
         }
+
         entries.retain(|entry| !is_of_volume(&entry.name, entry.kind));
         entries.sort();
         Ok(entries)
@@ -163,6 +166,7 @@ impl Storage for OsStorage {
         let file = options.open(path)?;
         let known = file.metadata()?;
         let id = (known.dev(), known.ino());
+
         for _ in 0..LOCK_TRIES {
             match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Err(rustix::io::Errno::WOULDBLOCK) => thread::sleep(LOCK_PAUSE),
@@ -173,6 +177,7 @@ impl Storage for OsStorage {
                 }
             }
         }
+
         let is_held_here = locked(&HELD_HERE).contains(&id);
         Err(if is_held_here { ErrorKind::ResourceBusy } else { ErrorKind::WouldBlock }.into())
     }
@@ -209,6 +214,7 @@ impl File for OsFile {
             };
             at = behind(at, read)?;
         }
+
         // The allocator may have returned a larger buffer than requested.
         bytes.truncate(len);
         Ok(bytes)
@@ -217,7 +223,8 @@ impl File for OsFile {
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {
         let mut at = position.get();
         for group in parts.chunks(PARTS_MAX) {
-            let (mut few, mut many) = ([IoSlice::new(&[]); PARTS_FEW], Vec::new());
+            let mut few = [IoSlice::new(&[]); PARTS_FEW];
+            let mut many = Vec::new();
             let mut left = match few.get_mut(..group.len()) {
                 Some(few) => few,
                 None => {
@@ -225,9 +232,11 @@ impl File for OsFile {
                     many.as_mut_slice()
                 }
             };
+
             for (slice, part) in left.iter_mut().zip(group) {
                 *slice = IoSlice::new(part);
             }
+
             IoSlice::advance_slices(&mut left, 0);
             while !left.is_empty() {
                 let written = match rustix::io::pwritev(&self.file, left, at) {

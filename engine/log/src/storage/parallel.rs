@@ -21,6 +21,7 @@ pub(crate) fn in_parallel<T: Sync, R: Send + Sync>(
     if threads <= 1 {
         return items.iter().map(work).collect();
     }
+
     let next = AtomicUsize::new(0);
     let results: Vec<OnceLock<R>> = items.iter().map(|_| OnceLock::new()).collect();
     let take_turns = || {
@@ -30,6 +31,7 @@ pub(crate) fn in_parallel<T: Sync, R: Send + Sync>(
             assert!(result.set(work(item)).is_ok(), "each item is taken once");
         }
     };
+
     scope(|scope| {
         for number in 1..threads {
             if let Err(error) = spawn_in(scope, format!("tidelog-disk-{number}"), take_turns) {

@@ -97,6 +97,7 @@ impl Refused {
             }
             apart
         });
+
         let at = self.ranges.partition_point(|known| known.start < merged.start);
         self.ranges.insert(at, merged);
         if self.ranges.len() > RANGES_MAX
@@ -175,9 +176,11 @@ mod tests {
         file.sync().unwrap();
         disk.spoil(path, 9_000..9_001).unwrap();
         disk.spoil(path, 13_000..13_001).unwrap();
+
         let salvage = Salvage::new(file);
         let mut bytes = vec![0; 30_000];
         salvage.read_at(Position(1_000), &mut bytes).unwrap();
+
         let lost: usize = bytes.iter().filter(|byte| **byte != 7).count();
         assert_eq!(lost, 2 * 4_096, "one block per fault");
         assert_eq!(salvage.all_refused(), vec![8_192..16_384]);

@@ -159,6 +159,7 @@ impl SimDisk {
                 state.cut(style, &mut chance);
             }
         }
+
         let mark = format!("{crash:?}");
         state.trace = xxh3_64_with_seed(mark.as_bytes(), state.trace);
     }
@@ -377,10 +378,12 @@ impl State {
         if operation.changes() {
             self.changes = self.changes.saturating_add(1);
         }
+
         let name = path.to_string_lossy();
         self.trace = xxh3_64_with_seed(name.as_bytes(), self.trace ^ detail);
         self.trace = xxh3_64_with_seed(&[operation.tag()], self.trace);
         self.faults.note(operation, path);
+
         let is_sync = matches!(operation, Operation::Sync | Operation::SyncDir);
         if self.is_read_only && operation.changes() && !is_sync {
             return Err(Failure::ReadOnly.error());
@@ -451,6 +454,7 @@ impl State {
         if position.saturating_add(wide(bytes.len())) <= limit {
             return Ok(bytes);
         }
+
         let count = (limit - limit % PAGE).saturating_sub(position);
         Ok(bytes.get(..narrow(count)).unwrap_or(bytes))
     }

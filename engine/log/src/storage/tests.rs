@@ -72,14 +72,16 @@ fn other_users_are_kept_out_of_what_is_made() {
 fn the_facts_of_a_file_a_directory_and_a_link_are_those_of_the_standard_library() {
     use std::os::unix::fs::{MetadataExt as _, symlink};
     let dir = tempfile::tempdir().unwrap();
-    let (path, link) = (dir.path().join("file"), dir.path().join("link"));
+    let path = dir.path().join("file");
+    let link = dir.path().join("link");
     let file = OsStorage.open(&path, OpenMode::CreateNew).unwrap();
     file.write_at(Position(1 << 20), &[b"after a hole"]).unwrap();
     file.sync().unwrap();
     symlink(&path, &link).unwrap();
 
     for path in [&path, dir.path(), &link] {
-        let (facts, known) = (OsStorage.facts(path).unwrap(), path.metadata().unwrap());
+        let facts = OsStorage.facts(path).unwrap();
+        let known = path.metadata().unwrap();
         assert_eq!(
             (facts.device, facts.inode, facts.len, facts.disk_bytes),
             (known.dev(), known.ino(), known.len(), known.blocks() * 512),

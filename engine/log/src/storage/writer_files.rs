@@ -63,7 +63,8 @@ struct Listed {
 
 impl WriterFiles {
     pub(crate) fn new(budget: usize, threads: usize) -> Self {
-        let (sync_failed, written_bytes) = (AtomicBool::new(false), AtomicU64::new(0));
+        let sync_failed = AtomicBool::new(false);
+        let written_bytes = AtomicU64::new(0);
         Self { budget: budget.max(1), threads, ring: Mutex::default(), sync_failed, written_bytes }
     }
 
@@ -117,6 +118,7 @@ impl Ring {
                 break;
             };
             self.hand = *number;
+
             if !next.used.swap(false, Ordering::Relaxed)
                 && let Some(file) = next.file.upgrade()
             {
@@ -188,6 +190,7 @@ impl WriterFile {
         if let Some(open) = open.as_ref() {
             return work(open.file.as_ref());
         }
+
         drop(open);
         self.files.close_if_over_budget();
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
@@ -228,15 +231,18 @@ impl WriterFile {
             }
             return false;
         }
+
         let mut open = match self.open.try_write() {
             Ok(open) => open,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return false,
         };
+
         // The write lock excludes writers, so no uncounted write is in progress.
         if !self.is_clean() {
             return false;
         }
+
         let closed = open.take();
         if let Some(closed) = &closed {
             self.files.closed(closed.number);
@@ -287,6 +293,7 @@ impl File for WriterFile {
         if *failed {
             return Err(io::Error::other("an earlier sync of it failed"));
         }
+
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
         let Some(open) = open.as_ref() else { return Ok(()) };
         let written = self.written.load(Ordering::Acquire);
@@ -341,6 +348,7 @@ mod tests {
                 assert!(files.len() <= 3, "{} files are open after file {base}", files.len());
             }
         }
+
         let dirty = (0..10).filter(|base| unsynced(&disk, *base) > 0).count();
         assert!(dirty <= 3, "{dirty} files have unsynced bytes, and at most 3 are open");
         assert!(all.iter().all(|file| file.len().unwrap() == 3 && file.sync().is_ok()));

@@ -23,9 +23,12 @@ pub(crate) fn group_commit() {
     let sent = Arc::new(Sent::default());
     let threads: Vec<_> = (0..3)
         .map(|thread| {
-            let (disk, log, sent) = (disk.clone(), log.clone(), Arc::clone(&sent));
+            let disk = disk.clone();
+            let log = log.clone();
+            let sent = Arc::clone(&sent);
             thread::spawn(move || {
-                let (mut watcher, reader) = (Watcher::default(), log.reader());
+                let mut watcher = Watcher::default();
+                let reader = log.reader();
                 let append = |number: u64| {
                     let batch = small(10 * thread + number);
                     let appended = log.append_durable(&batch, NOW).unwrap();
@@ -39,9 +42,11 @@ pub(crate) fn group_commit() {
             })
         })
         .collect();
+
     log.idle().unwrap();
     let cuts: Vec<PowerCut> = threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
     log.idle().unwrap();
+
     let all = read_all(&log.reader(), Offset::ZERO).unwrap();
     assert_eq!(all.len(), sent.len());
     sent.check(&all);
@@ -56,6 +61,7 @@ pub(crate) fn group_commit_whose_sync_fails() {
     let disk = disk();
     let (engine, log) = shared_log(&disk);
     disk.inject(Fault { after: 2, ..Fault::next(Operation::Sync, Failure::Io).on_path(".seg") });
+
     let threads: Vec<_> = (0..3)
         .map(|thread| {
             let log = log.clone();
@@ -76,12 +82,15 @@ pub(crate) fn group_commit_whose_sync_fails() {
             })
         })
         .collect();
+
     let acknowledged: Vec<_> = threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
     disk.clear_faults();
     assert_eq!(log.append(&small(99), NOW).is_ok(), acknowledged.len() == 6, "fenced if the sync failed");
+
     let seen = log.reader().durable_end();
     drop((engine, log));
     disk.crash(Crash::LoseUnsynced);
+
     let (_engine, log) = shared_log(&disk);
     assert!(log.reader().end() >= seen, "readers saw only what is durable");
     for appended in acknowledged {
@@ -96,13 +105,15 @@ pub(crate) fn callbacks_that_ask_back() {
     let (_engine, log) = shared_log(&disk);
     let asked = Arc::new(Mutex::new(0));
     let ask = |number: u64| {
-        let (log, asked) = (log.clone(), Arc::clone(&asked));
+        let log = log.clone();
+        let asked = Arc::clone(&asked);
         move || {
             log.append_durable(&small(number), NOW).unwrap();
             log.trim(Offset(1)).unwrap();
             *asked.lock().unwrap() += 1;
         }
     };
+
     let early = log.reader().seeing(Visible::Appended);
     let waiting = [
         log.reader().on_advance(Offset(0), Box::new(ask(10))),
@@ -115,6 +126,7 @@ pub(crate) fn callbacks_that_ask_back() {
             thread::spawn(move || log.append_durable(&small(number), NOW).unwrap())
         })
         .collect();
+
     for thread in threads {
         thread.join().unwrap();
     }
@@ -172,9 +184,12 @@ pub(crate) fn sync_jobs_and_rolls() {
     let reader = writer.reader();
     let syncers: Vec<_> = (0..2)
         .map(|_| {
-            let (queue, disk, reader) = (Arc::clone(&queue), disk.clone(), reader.clone());
+            let queue = Arc::clone(&queue);
+            let disk = disk.clone();
+            let reader = reader.clone();
             thread::spawn(move || {
-                let (mut watcher, mut cuts) = (Watcher::default(), Vec::new());
+                let mut watcher = Watcher::default();
+                let mut cuts = Vec::new();
                 while let Some((state, job)) = queue.take() {
                     job.run().unwrap();
                     let cut = disk.fork();
@@ -187,10 +202,12 @@ pub(crate) fn sync_jobs_and_rolls() {
             })
         })
         .collect();
+
     for index in 1..=5 {
         append_small(&mut writer, index);
         queue.put((writer.state(), writer.sync_target()));
     }
+
     queue.end();
     let cuts: Vec<_> = syncers.into_iter().flat_map(|syncer| syncer.join().unwrap()).collect();
     assert!(writer.sync_target().is_empty(), "the last job covered everything");
@@ -216,9 +233,12 @@ pub(crate) fn trims_and_checkpoints() {
     let (mut writer, _) = engine.open_log(LOG, TINY, None).unwrap();
     let queue: Arc<Queue<Due>> = Arc::default();
     let checkpointer = {
-        let (queue, engine, reader) = (Arc::clone(&queue), Arc::clone(&engine), writer.reader());
+        let queue = Arc::clone(&queue);
+        let engine = Arc::clone(&engine);
+        let reader = writer.reader();
         thread::spawn(move || keep_checkpoints(&queue, &engine, &disk, &reader))
     };
+
     for index in 1..=6 {
         append_small(&mut writer, index);
         if index % 2 == 0 {
@@ -228,6 +248,7 @@ pub(crate) fn trims_and_checkpoints() {
             writer.set_log_start(Offset(index / 2)).unwrap();
         }
     }
+
     queue.end();
     for cut in checkpointer.join().unwrap() {
         let newest = restarts_at_its_checkpoint(&cut);
@@ -254,7 +275,8 @@ fn restarts_at_its_checkpoint(cut: &SimDisk) -> RaftIndex {
 }
 
 fn keep_checkpoints(queue: &Queue<Due>, engine: &Engine, disk: &SimDisk, reader: &LogReader) -> Vec<SimDisk> {
-    let (mut cuts, mut watcher) = (Vec::new(), Watcher::default());
+    let mut cuts = Vec::new();
+    let mut watcher = Watcher::default();
     while let Some((due, job, pin)) = queue.take() {
         job.run().unwrap();
         engine.write_checkpoint(&due).unwrap();

@@ -48,6 +48,7 @@ pub(crate) fn overlapping_openings() {
             log.append_durable(&small(1), NOW).unwrap();
         }
     }
+
     let asks = Arc::new(Asks::default());
     let listener = Arc::clone(&asks);
     let progress: Arc<dyn Progress> = listener;
@@ -55,6 +56,7 @@ pub(crate) fn overlapping_openings() {
         Options { reserve_bytes: 0, open_threads: 2, progress: Some(progress), ..Options::new(NOW) };
     let engine = Engine::open(disk.storage(), data(), options).unwrap();
     asks.engine.set(Arc::downgrade(&engine)).unwrap();
+
     let openers: Vec<_> = [LOG, OTHER]
         .into_iter()
         .map(|own| {
@@ -65,6 +67,7 @@ pub(crate) fn overlapping_openings() {
                 let (own, recovery) = opened.pop().unwrap().unwrap();
                 assert_eq!(recovery.damage, []);
                 assert_eq!(read_all(&own.reader(), Offset::ZERO).unwrap().len(), 2);
+
                 match shared {
                     Ok((log, recovery)) => {
                         assert_eq!(recovery.damage, []);
@@ -80,11 +83,13 @@ pub(crate) fn overlapping_openings() {
             })
         })
         .collect();
+
     let removed = engine.remove_log(SHARED);
     assert!(matches!(removed, Ok(()) | Err(LogError::AlreadyOpen { .. })), "{removed:?}");
     let shared: Vec<_> = openers.into_iter().filter_map(|opener| opener.join().unwrap()).collect();
     assert!(shared.len() <= 1, "two writers of one log");
     drop(shared);
+
     for (log, batches) in [(LOG, 2), (OTHER, 2), (SHARED, if removed.is_ok() { 0 } else { 2 })] {
         let (log, recovery) = engine.open_log(log, TINY).unwrap();
         assert_eq!(recovery.damage, []);

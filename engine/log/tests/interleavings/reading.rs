@@ -15,8 +15,10 @@ use crate::world::{self, LOG, append, batch, make_checkpoint, read_all};
 pub(crate) fn tailing_readers() {
     let disk = disk();
     let (_engine, log) = shared_log(&disk);
-    let (durable, early) = (log.reader(), log.reader().seeing(Visible::Appended));
-    let (sent, seen) = (Arc::new(Sent::default()), Arc::new(Waker::default()));
+    let durable = log.reader();
+    let early = log.reader().seeing(Visible::Appended);
+    let sent = Arc::new(Sent::default());
+    let seen = Arc::new(Waker::default());
     let waiting = thread::spawn(move || tail(&durable, Offset(4)).0);
     let hasty = {
         let seen = Arc::clone(&seen);
@@ -27,6 +29,7 @@ pub(crate) fn tailing_readers() {
             all
         })
     };
+
     let appender = {
         let sent = Arc::clone(&sent);
         thread::spawn(move || {
@@ -42,6 +45,7 @@ pub(crate) fn tailing_readers() {
             }
         })
     };
+
     appender.join().unwrap();
     sent.check(&hasty.join().unwrap());
     let read = waiting.join().unwrap();
@@ -59,6 +63,7 @@ pub(crate) fn readers_and_trims() {
         let batch = small(number);
         sent.note(&log.append(&batch, NOW).unwrap(), &batch);
     }
+
     log.sync().unwrap();
     let readers: Vec<_> = (0..2)
         .map(|_| {
@@ -66,6 +71,7 @@ pub(crate) fn readers_and_trims() {
             thread::spawn(move || tail(&reader, Offset(6)).0)
         })
         .collect();
+
     let asking = {
         let reader = log.reader();
         thread::spawn(move || {
@@ -80,6 +86,7 @@ pub(crate) fn readers_and_trims() {
             }
         })
     };
+
     let trimmer = {
         let log = log.clone();
         thread::spawn(move || {
@@ -89,10 +96,12 @@ pub(crate) fn readers_and_trims() {
             }
         })
     };
+
     for number in 4..6 {
         let batch = small(number);
         sent.note(&log.append_durable(&batch, NOW).unwrap(), &batch);
     }
+
     trimmer.join().unwrap();
     asking.join().unwrap();
     for reader in readers {
@@ -111,6 +120,7 @@ pub(crate) fn an_index_while_it_grows() {
         append(&mut writer, 1..=3);
         make_checkpoint(&engine, 3, &writer)
     };
+
     let engine = Engine::open(disk.storage(), world::data(), world::options()).unwrap();
     let (mut writer, _) = engine.open_log(LOG, world::CONFIG, Some(&state)).unwrap();
     let readers: Vec<_> = [3, 1]
@@ -127,14 +137,17 @@ pub(crate) fn an_index_while_it_grows() {
             })
         })
         .collect();
+
     // About ten entries fill a segment, so the last one goes to the next.
     for index in 4..=6 {
         let (_, stamp) = world::entry(index);
         writer.append(&batch(index, 2, 600), stamp).unwrap();
     }
+
     for reader in readers {
         reader.join().unwrap();
     }
+
     assert_eq!(read_all(&writer.reader(), Offset::ZERO).unwrap().len(), 6);
     assert_eq!(writer.damage(), []);
     // The resulting index must give the same footer as one that was built in a single pass.
@@ -153,6 +166,7 @@ pub(crate) fn verification_and_trims() {
     let engine = Engine::open(disk.storage(), world::data(), world::options()).unwrap();
     let (mut writer, _) = engine.open_log(LOG, TINY, None).unwrap();
     append(&mut writer, 1..=3);
+
     let state = writer.state();
     let checkpoint = world::checkpoint(3, &writer);
     let pin = engine.pin_checkpoint(&checkpoint);
@@ -167,6 +181,7 @@ pub(crate) fn verification_and_trims() {
             files.len()
         })
     };
+
     for index in 4..=6 {
         append(&mut writer, [index]);
         writer.set_log_start(Offset(2 * index - 2)).unwrap();

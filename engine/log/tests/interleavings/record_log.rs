@@ -35,19 +35,22 @@ impl Clock for SetClock {
 /// Regression: `Retention::Age` compared the newest append time with the limit, and then read the end of the
 /// log. A record that another thread appended and acknowledged in between was removed with the old ones.
 pub(crate) fn appends_and_retention() {
-    let (disk, clock) = (disk(), Arc::new(SetClock::default()));
+    let disk = disk();
+    let clock = Arc::new(SetClock::default());
     let lent: Arc<dyn Clock> = Arc::<SetClock>::clone(&clock);
     let options = Options { reserve_bytes: 0, clock: Some(lent), ..Options::new(NOW) };
     let engine = Engine::open(disk.storage(), data(), options).unwrap();
     let log = Arc::new(Log::open_in(&engine, LOG, Retention::Age(Duration::from_secs(3_600))).unwrap());
     log.append(["old"]).unwrap();
     clock.0.store(100 * HOUR_MS, Ordering::SeqCst);
+
     let threads: Vec<_> = (0..2)
         .map(|_| {
             let log = Arc::clone(&log);
             thread::spawn(move || log.append(["new"]).unwrap())
         })
         .collect();
+
     for thread in threads {
         let offset = thread.join().unwrap();
         assert!(log.start() <= offset, "record {offset} was removed at once");
@@ -79,9 +82,11 @@ pub(crate) fn dropped_while_followed() {
             })
         })
         .collect();
+
     for value in ["paid", "sent"] {
         log.append([value]).unwrap();
     }
+
     drop(log);
     let log = Log::open_in(&engine, LOG, Retention::All).unwrap();
     assert_eq!(log.end(), 2);

@@ -76,6 +76,7 @@ pub(crate) fn all(arguments: impl Iterator<Item = String>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     let chosen: Vec<_> = SCENARIOS
         .iter()
         .filter(|(name, _)| arguments.scenario.as_ref().is_none_or(|wanted| wanted == name))
@@ -85,6 +86,7 @@ pub(crate) fn all(arguments: impl Iterator<Item = String>) -> ExitCode {
         eprintln!("give one of these scenarios: {}", names.join(", "));
         return ExitCode::from(2);
     }
+
     let mut failed = Vec::new();
     for (name, scenario) in chosen {
         match catch_unwind(AssertUnwindSafe(|| run(*scenario, &arguments))) {
@@ -92,6 +94,7 @@ pub(crate) fn all(arguments: impl Iterator<Item = String>) -> ExitCode {
             Err(_) => failed.push(*name),
         }
     }
+
     for name in &failed {
         println!("{name}: FAILED: repeat with --scenario {name} --schedule and the schedule above");
     }
@@ -102,6 +105,7 @@ fn run(scenario: fn(), arguments: &Arguments) -> usize {
     if let Some(schedule) = &arguments.schedule {
         return Runner::new(ReplayScheduler::new_from_encoded(schedule), config()).run(scenario);
     }
+
     let iterations = arguments.iterations.unwrap_or(ITERATIONS);
     let random = RandomScheduler::new_from_seed(arguments.seed, iterations);
     let pct = PctScheduler::new_from_seed(arguments.seed, PREEMPTIONS, iterations);

@@ -23,12 +23,14 @@ pub(crate) fn removed_while_read() {
         let batch = small(number);
         sent.note(&log.append_durable(&batch, NOW).unwrap(), &batch);
     }
+
     let readers: Vec<_> = (0..2)
         .map(|_| {
             let reader = log.reader();
             thread::spawn(move || tail(&reader, Offset(u64::MAX)))
         })
         .collect();
+
     drop(log);
     engine.remove_log(LOG).unwrap();
     let (next, _) = engine.open_log(NEXT_GENERATION, TINY).unwrap();
@@ -47,7 +49,10 @@ pub(crate) fn closed_and_reopened() {
     let engine = Engine::open(disk.storage(), world::data(), world::options()).unwrap();
     let (mut writer, _) = engine.open_log(LOG, TINY, None).unwrap();
     append(&mut writer, 1..=3);
-    let (reader, job, state) = (writer.reader(), writer.sync_target(), writer.state());
+
+    let reader = writer.reader();
+    let job = writer.sync_target();
+    let state = writer.state();
     let syncing = thread::spawn(move || job.run().unwrap());
     let reading = thread::spawn(move || {
         match read_all(&reader, Offset::ZERO) {
@@ -56,11 +61,13 @@ pub(crate) fn closed_and_reopened() {
         }
         reader.damage()
     });
+
     drop(writer);
     let (mut writer, recovery) = engine.open_log(LOG, TINY, Some(&state)).unwrap();
     assert_eq!(recovery.damage, []);
     append(&mut writer, 4..=5);
     assert_eq!(reading.join().unwrap(), []);
+
     syncing.join().unwrap();
     writer.sync_target().run().unwrap();
     assert_eq!(read_all(&writer.reader(), Offset::ZERO).unwrap().len(), 5);
@@ -73,6 +80,7 @@ pub(crate) fn two_open_at_once() {
     let (engine, log) = shared_log(&disk);
     log.append_durable(&small(0), NOW).unwrap();
     drop(log);
+
     let threads: Vec<_> = (1..=2)
         .map(|number| {
             let engine = Arc::clone(&engine);
@@ -87,6 +95,7 @@ pub(crate) fn two_open_at_once() {
             })
         })
         .collect();
+
     let opened: usize = threads.into_iter().map(|thread| thread.join().unwrap()).sum();
     assert!(opened > 0);
     let (log, _) = engine.open_log(LOG, TINY).unwrap();
@@ -105,6 +114,7 @@ pub(crate) fn removed_while_opened() {
     let (engine, log) = shared_log(&disk);
     log.append_durable(&small(0), NOW).unwrap();
     drop(log);
+
     let opener = {
         let engine = Arc::clone(&engine);
         thread::spawn(move || {
@@ -113,18 +123,21 @@ pub(crate) fn removed_while_opened() {
             let Ok(appended) = log.append_durable(&small(1), NOW) else { return };
             let base = if appended.base_offset == Offset::ZERO { 0 } else { 1 };
             assert_eq!(appended.base_offset, Offset(base), "complete or empty");
+
             // Acknowledged records are there unless the log was removed meanwhile.
             let there = read_all(&log.reader(), Offset::ZERO);
             match there {
                 Ok(all) => assert_eq!(Offset(u64::try_from(all.len()).unwrap()), Offset(base + 1)),
                 Err(error) => assert!(matches!(error, ReadError::Removed { .. }), "{error}"),
             }
+
             if log.append_durable(&small(2), NOW).is_ok() {
                 let path = disk.files().into_iter().find(|path| path.starts_with("/data/logs"));
                 assert!(path.is_some() || log.append(&small(3), NOW).is_err(), "a writer without a file");
             }
         })
     };
+
     let removed = engine.remove_log(LOG);
     assert!(matches!(removed, Ok(()) | Err(LogError::AlreadyOpen { .. })), "{removed:?}");
     opener.join().unwrap();
@@ -141,6 +154,7 @@ pub(crate) fn removed_while_trimmed() {
     for number in 0..4 {
         log.append(&small(number), NOW).unwrap();
     }
+
     log.sync().unwrap();
     let trimmer = {
         let log = log.clone();
@@ -153,6 +167,7 @@ pub(crate) fn removed_while_trimmed() {
             }
         })
     };
+
     drop(log);
     engine.remove_log(LOG).unwrap();
     trimmer.join().unwrap();
@@ -173,6 +188,7 @@ pub(crate) fn opened_while_trimmed() {
     for number in 0..4 {
         log.append(&small(number), NOW).unwrap();
     }
+
     log.sync().unwrap();
     let opener = {
         let engine = Arc::clone(&engine);
@@ -186,6 +202,7 @@ pub(crate) fn opened_while_trimmed() {
             }
         })
     };
+
     log.trim(Offset(3)).unwrap();
     drop(log);
     opener.join().unwrap();
@@ -202,12 +219,14 @@ pub(crate) fn first_uses_and_trims() {
         }
         log.idle().unwrap();
     }
+
     // Index and footer are missing. The check on first use rewrites them.
     let second = world::segment_path(2);
     let whole = world::read_file(&disk, &second);
     let file = disk.storage().open(&second, tidelog_engine::storage::OpenMode::ReadWrite).unwrap();
     file.truncate(u64::try_from(whole.len() - 24 - 64).unwrap()).unwrap();
     drop(file);
+
     let (engine, log) = shared_log(&disk);
     let readers: Vec<_> = (0..2)
         .map(|_| {
@@ -215,6 +234,7 @@ pub(crate) fn first_uses_and_trims() {
             thread::spawn(move || tail(&reader, Offset(7)).0.len())
         })
         .collect();
+
     let asking = {
         let reader = log.reader();
         thread::spawn(move || reader.offset_at_time(TimestampMs(3_000)).unwrap())
@@ -223,10 +243,12 @@ pub(crate) fn first_uses_and_trims() {
     for to in [2, 3, 4, 5] {
         log.trim(Offset(to)).unwrap();
     }
+
     asking.join().unwrap();
     for reader in readers {
         assert!(reader.join().unwrap() > 0);
     }
+
     assert_eq!(log.reader().damage(), []);
     let quarantined = disk.files().into_iter().any(|path| path.starts_with("/data/quarantine"));
     assert!(!quarantined, "there was no foreign file");

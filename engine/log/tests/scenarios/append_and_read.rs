@@ -21,9 +21,11 @@ fn batches_come_back_whole_from_any_offset_across_segments() {
     let engine = engine(&disk);
     let (mut writer, recovery) = open(&engine, None);
     assert!(recovery.is_clean());
+
     let appended = append(&mut writer, 1..=100);
     let reader = writer.reader();
     assert!(log_files(&disk).len() > 5, "many segments");
+
     let all = read_all(&reader, Offset::ZERO).unwrap();
     assert_eq!(all.len(), 100);
     for (number, ((base, bytes), appended)) in all.iter().zip(&appended).enumerate() {
@@ -31,6 +33,7 @@ fn batches_come_back_whole_from_any_offset_across_segments() {
         assert_eq!(*base, appended.base_offset);
         assert_eq!(*bytes, sent.stamped_bytes(*base, stamp.leader_epoch));
     }
+
     for offset in 0..200 {
         let read = reader.read(Offset(offset), 1).unwrap();
         assert_eq!(read.batches, [all[usize::try_from(offset / 2).unwrap()].1.clone()], "offset {offset}");
@@ -43,8 +46,10 @@ fn batches_come_back_whole_from_any_offset_across_segments() {
 /// One write for many batches gives the same files as one write for each batch.
 #[test]
 fn many_at_once_leave_the_same_bytes_as_one_at_a_time() {
-    let (one, many) = (formatted(1), formatted(1));
-    let (engine_one, engine_many) = (engine(&one), engine(&many));
+    let one = formatted(1);
+    let many = formatted(1);
+    let engine_one = engine(&one);
+    let engine_many = engine(&many);
     let (mut writer, _) = open(&engine_one, None);
     let singly = append(&mut writer, 1..=60);
     let (mut writer, _) = open(&engine_many, None);
@@ -103,12 +108,14 @@ fn readers_are_woken_by_what_they_wait_for() {
             woken.fetch_add(1, Ordering::SeqCst);
         })
     };
+
     let _first = reader.on_advance(Offset(0), wake(&woken));
     let _third = reader.on_advance(Offset(3), wake(&woken));
     drop(reader.on_advance(Offset(0), wake(&woken)));
     assert_eq!(woken.load(Ordering::SeqCst), 0);
     append(&mut writer, 1..=1);
     assert_eq!(woken.load(Ordering::SeqCst), 1);
+
     append(&mut writer, 2..=3);
     assert_eq!(woken.load(Ordering::SeqCst), 2);
     let _late = reader.on_advance(Offset(5), wake(&woken));
@@ -133,13 +140,16 @@ fn a_large_batch_gets_a_segment_of_its_own() {
 /// The bytes of the segments do not depend on when a replica syncs.
 #[test]
 fn syncing_leaves_no_trace_in_the_frames() {
-    let (often, never) = (formatted(1), formatted(1));
-    let (engine_often, engine_never) = (engine(&often), engine(&never));
+    let often = formatted(1);
+    let never = formatted(1);
+    let engine_often = engine(&often);
+    let engine_never = engine(&never);
     let (mut writer, _) = open(&engine_often, None);
     for index in 1..=30 {
         append(&mut writer, [index]);
         writer.sync_target().run().unwrap();
     }
+
     let (mut writer, _) = open(&engine_never, None);
     append(&mut writer, 1..=30);
     assert_eq!(log_files(&often), log_files(&never));
@@ -183,6 +193,7 @@ fn a_reopened_segment_is_indexed_while_it_is_written() {
         append(&mut writer, 1..=9);
         make_checkpoint(&first, 9, &writer)
     };
+
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
     let reader = writer.reader();
@@ -209,6 +220,7 @@ fn a_batch_with_a_wrong_count_affects_only_itself() {
         append_durably(&log, 0..4, 2, 100, TimestampMs(5));
         let file = read_file(&disk, &segment_path(0));
         let second = 80 + u64::from(u32::from_le_bytes(file[84..88].try_into().unwrap()));
+
         // Low byte of lastOffsetDelta, after the frame header.
         disk.flip_bit(&segment_path(0), Position(second + 48 + 26), bit).unwrap();
         for offset in 2..4 {
@@ -218,6 +230,7 @@ fn a_batch_with_a_wrong_count_affects_only_itself() {
                 "{error}"
             );
         }
+
         assert_eq!(log.reader().read(Offset(4), 1 << 20).unwrap().batches.len(), 2, "bit {bit}");
         assert_eq!(log.reader().damage(), [Offset(2)..Offset(4)]);
     }
@@ -231,9 +244,11 @@ fn a_batch_that_reaches_into_the_next_segment_is_named_not_passed_over() {
     append_durably(&log, 0..12, 4, 400, TimestampMs(5));
     drop(log);
     disk.crash(Crash::ProcessOnly);
+
     let bases: Vec<u64> =
         (0..48).filter(|base| disk.open(&segment_path(*base), OpenMode::Read).is_ok()).collect();
     disk.rename(&segment_path(bases[1]), &segment_path(bases[1] - 2)).unwrap();
+
     let (log, _) = shared(&disk);
     let mut at = Offset(0);
     while at < Offset(48) {
@@ -260,6 +275,7 @@ fn a_batch_behind_a_mark_is_not_named_with_the_damage_before_it() {
         log.append_durable(&batch(number, 2, 100), TimestampMs(5)).unwrap();
         log.idle().unwrap();
     }
+
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 61 + 20), 1).unwrap();
     let error = log.reader().read(Offset(0), 1).unwrap_err();
     assert!(
@@ -278,18 +294,23 @@ fn refused_and_broken_bytes_of_one_segment_are_told_apart() {
     let config = LogConfig { segment_bytes: 1 << 20, ..CONFIG };
     let (log, _) = embedded_engine(&disk).open_log(LOG, config).unwrap();
     append_durably(&log, 0..60, 1, 1_000, TimestampMs(5));
-    let (path, whole) = (segment_path(0), read_file(&disk, &segment_path(0)));
+
+    let path = segment_path(0);
+    let whole = read_file(&disk, &segment_path(0));
     let frame = 48 + u64::try_from(batch(0, 1, 1_000).bytes().len()).unwrap();
     let refused = 80 + 10 * frame + 200;
     disk.spoil(&path, refused..refused + 1).unwrap();
     disk.flip_bit(&path, Position(80 + 50 * frame + 48 + 70), 2).unwrap();
+
     let reader = log.reader();
     assert!(matches!(reader.chain_at(Offset(11)), Err(ReadError::Unreadable { .. })));
     assert!(matches!(reader.read(Offset(10), 10), Err(ReadError::Unreadable { .. })));
+
     let broken = Offset(50)..Offset(51);
     let error = reader.read(Offset(50), 10).unwrap_err();
     assert!(matches!(&error, ReadError::Damaged { range, .. } if *range == broken), "{error}");
     assert_eq!(reader.damage(), [broken]);
+
     let block = refused / 4_096 * 4_096;
     let given = &whole[usize::try_from(block).unwrap()..][..4_096];
     disk.open(&path, OpenMode::ReadWrite).unwrap().write_at(Position(block), &[given]).unwrap();
@@ -325,6 +346,7 @@ fn an_epoch_ends_where_the_next_one_begins() {
         let (batch, stamp) = entry(index);
         writer.append(&batch, AppendStamp { leader_epoch: LeaderEpoch(epoch), ..stamp }).unwrap();
     }
+
     let reader = writer.reader();
     let ends = || {
         [1, 2, 6, 7, 9]

@@ -25,6 +25,7 @@ fn the_two_newest_checkpoints_are_kept() {
         append(&mut writer, index..=index);
         make_checkpoint(&engine, index, &writer);
     }
+
     let loaded = engine.load_checkpoint(GROUP).unwrap().unwrap();
     assert_eq!(loaded.newest, checkpoint(3, &writer));
     assert_eq!(loaded.older.unwrap().index, RaftIndex(2));
@@ -44,6 +45,7 @@ fn a_bad_checkpoint_falls_back_to_the_older_one() {
         append(&mut writer, index..=index);
         make_checkpoint(&engine, index, &writer);
     }
+
     disk.flip_bit(&file(2), Position(40), 3).unwrap();
     let loaded = engine.load_checkpoint(GROUP).unwrap().unwrap();
     assert_eq!(loaded.newest.applied.index, RaftIndex(1));
@@ -62,6 +64,7 @@ fn a_power_cut_while_writing_leaves_a_valid_checkpoint() {
         append(&mut writer, 4..=6);
         writer.sync_target().run().unwrap();
         disk.stop_at(disk.changes() + seed % 8);
+
         let written = first.write_checkpoint(&checkpoint(6, &writer));
         disk.crash(Crash::PowerCut { seed });
         drop((writer, first));
@@ -83,12 +86,14 @@ fn nothing_that_a_kept_checkpoint_names_is_unlinked() {
     writer.set_log_start(Offset(60)).unwrap();
     assert_eq!(writer.reader().start(), Offset(60));
     assert_eq!(log_files(&disk).len(), files, "the checkpoint names them");
+
     make_checkpoint(&engine, 41, &writer);
     assert_eq!(log_files(&disk).len(), files, "the older checkpoint names them");
     let pin = engine.pin(vec![(LOG, Offset(0))]);
     make_checkpoint(&engine, 42, &writer);
     assert!(log_files(&disk).len() < files);
     assert!(disk.files().contains(&crate::world::segment_path(0)), "pinned");
+
     let again = engine.pin_existing(vec![(LOG, Offset(0))]);
     drop(pin);
     assert!(again.is_some() && disk.files().contains(&crate::world::segment_path(0)));
@@ -110,6 +115,7 @@ fn a_removed_log_is_unlinked_even_after_a_restart() {
     first.write_checkpoint(&without).unwrap();
     assert!(!log_files(&disk).is_empty(), "the older checkpoint names it");
     assert_eq!(first.checkpoints_naming(LOG).len(), 1);
+
     drop(first);
     disk.crash(Crash::LoseUnsynced);
     let second = engine(&disk);
@@ -140,9 +146,11 @@ fn logs_synced_together_survive_a_power_cut() {
         let (engine, writers) = unsynced(&disk, open_threads);
         let jobs: Vec<_> = writers.iter().map(|(log, writer)| (*log, writer.sync_target())).collect();
         engine.sync_logs(&jobs).unwrap();
+
         let states: Vec<_> = writers.into_iter().map(|(log, writer)| (log, writer.state())).collect();
         drop(engine);
         disk.crash(Crash::LoseUnsynced);
+
         let engine = crate::world::engine(&disk);
         for (log, state) in states {
             let (writer, recovery) = engine.open_log(log, CONFIG, Some(&state)).unwrap();

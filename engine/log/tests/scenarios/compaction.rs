@@ -43,11 +43,13 @@ fn keyed(number: u64, has_producers: bool) -> Batch {
     let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
     for record in 0..=mixed(number) % 4 {
         let random = mixed(number * 10 + record);
-        let (key, value) = (format!("key {}", random % 12), format!("{number}.{record} {random:060}"));
+        let key = format!("key {}", random % 12);
+        let value = format!("{number}.{record} {random:060}");
         let value = (!(random / 12).is_multiple_of(5)).then_some(value.as_bytes());
         let pushed = builder.push(TimestampMs(1), Some(key.as_bytes()), value, &[]);
         assert_eq!(pushed, Ok(Pushed::Taken));
     }
+
     let id = ProducerId(i64::try_from(number % 3).unwrap());
     let producer = ProducerStamp { id, epoch: 0, first_sequence: i32::try_from(number).unwrap() };
     builder.build((has_producers && !number.is_multiple_of(4)).then_some(producer)).unwrap()
@@ -70,6 +72,7 @@ fn written_with(has_producers: bool) -> (SimDisk, LogState) {
         };
         writer.append(&keyed(index, has_producers), stamp).unwrap();
     }
+
     make_checkpoint(&engine, LAST - 1, &writer);
     let state = make_checkpoint(&engine, LAST, &writer);
     (disk, state)
@@ -107,7 +110,8 @@ impl Replica {
 
 /// All records from `from` on.
 fn records(reader: &LogReader, from: u64) -> Vec<Seen> {
-    let (mut at, mut seen) = (Offset(from), Vec::new());
+    let mut at = Offset(from);
+    let mut seen = Vec::new();
     while at < reader.end() {
         let read = reader.read(at, 700).unwrap();
         assert!(read.next > at && !read.batches.is_empty(), "at {at}");
@@ -145,11 +149,14 @@ fn goal(reader: &LogReader) -> CompactionGoal {
 fn replicas_that_compact_in_different_steps_have_the_same_files() {
     let (disk, state) = written();
     let first = Replica::on(disk.fork(), &state);
-    let (all, goal) = (records(&first.reader(), 0), goal(&first.reader()));
+    let all = records(&first.reader(), 0);
+    let goal = goal(&first.reader());
     first.compact(goal, KEYS_MAX, 1 << 20);
+
     let left = records(&first.reader(), 0);
     assert_eq!(left, compacted(&all, goal));
     assert!(left.len() < all.len() / 3, "{} of {} records", left.len(), all.len());
+
     let bases: Vec<u64> = first.reader().segment_files().iter().map(|file| file.base.get()).collect();
     for (keys_max, bytes) in [(1, 100), (3, 1_000), (7, 1 << 20)] {
         let other = Replica::on(disk.fork(), &state);
@@ -161,6 +168,7 @@ fn replicas_that_compact_in_different_steps_have_the_same_files() {
         other.compact(goal, keys_max, bytes);
         assert_eq!(first.files(), other.files(), "with {keys_max} keys in memory");
     }
+
     first.compact(CompactionGoal { tombstones: goal.keys, ..goal }, KEYS_MAX, 1 << 20);
     let left = records(&first.reader(), 0);
     assert!(left.iter().all(|(offset, _, value)| value.is_some() || *offset >= goal.keys.get()));
@@ -168,13 +176,15 @@ fn replicas_that_compact_in_different_steps_have_the_same_files() {
 
 /// The headers of all stored batches. A reader would skip those without records.
 fn headers(disk: &SimDisk) -> Vec<BatchHeader> {
-    let (storage, mut headers) = (disk.storage(), Vec::new());
+    let storage = disk.storage();
+    let mut headers = Vec::new();
     let mut take = |dumped: offline::Dumped<'_>| {
         if let offline::Dumped::Batch { bytes, .. } = dumped {
             headers.push(BatchHeader::parse(&bytes).unwrap());
         }
         ControlFlow::Continue(())
     };
+
     for files in offline::find(storage.as_ref(), data()).unwrap().logs {
         let all = Offset::ZERO..Offset(u64::MAX);
         offline::dump(storage.as_ref(), &files, &all, &mut |_| {}, &mut take).unwrap();
@@ -208,11 +218,13 @@ fn a_compacted_log_is_read_verified_and_opened_like_any_other() {
     let (disk, state) = written();
     let replica = Replica::on(disk, &state);
     let reader = replica.reader();
-    let (all, goal) = (records(&reader, 0), goal(&reader));
+    let all = records(&reader, 0);
+    let goal = goal(&reader);
     let bases: Vec<Offset> = reader.segment_files().iter().map(|file| file.base).collect();
     let chains =
         |reader: &LogReader| bases.iter().map(|at| reader.chain_at(*at).unwrap()).collect::<Vec<_>>();
     let before = chains(&reader);
+
     replica.compact(goal, KEYS_MAX, 1 << 20);
     let expected = compacted(&all, goal);
     let check = |replica: &Replica| {
@@ -221,12 +233,14 @@ fn a_compacted_log_is_read_verified_and_opened_like_any_other() {
             let next = expected.iter().position(|(offset, ..)| *offset >= from).unwrap();
             assert_eq!(records(&reader, from), expected[next..], "from offset {from}");
         }
+
         assert_eq!(chains(&reader), before);
         let gap = (1..goal.keys.get()).find(|at| {
             let is_left = |offset: u64| expected.iter().any(|(left, ..)| *left == offset);
             !is_left(*at - 1) && !is_left(*at) && !bases.contains(&Offset(*at))
         });
         assert!(matches!(reader.chain_at(Offset(gap.unwrap())), Err(ReadError::InsideBatch { .. })));
+
         let verified = reader.verify(Offset(0), u64::MAX).unwrap();
         assert_eq!((verified.next, verified.bad), (reader.end(), Vec::new()));
         for file in replica.engine.segment_files(LOG, &state).unwrap() {
@@ -234,9 +248,11 @@ fn a_compacted_log_is_read_verified_and_opened_like_any_other() {
             verify_segment(&replica.engine, &segment_path(file.base.get()), &file).unwrap();
         }
     };
+
     check(&replica);
     let Replica { disk, engine, writer } = replica;
     drop((reader, writer, engine));
+
     let target = offline::find(disk.storage().as_ref(), data()).unwrap();
     let verdict = offline::verify(disk.storage().as_ref(), &target, &mut |_| {});
     assert_eq!((verdict.damage, verdict.torn), (Vec::new(), Vec::new()));
@@ -249,7 +265,8 @@ fn a_compacted_log_is_read_verified_and_opened_like_any_other() {
 fn a_pinned_segment_and_one_of_an_older_checkpoint_stay() {
     let (disk, state) = written();
     let replica = Replica::on(disk, &state);
-    let (files, goal) = (replica.files(), goal(&replica.reader()));
+    let files = replica.files();
+    let goal = goal(&replica.reader());
     let pin = replica.engine.pin(vec![(LOG, Offset(0))]);
     let mut run = Compaction::new(replica.reader(), goal, Offset(0), KEYS_MAX).unwrap();
     let mut step = || {
@@ -259,6 +276,7 @@ fn a_pinned_segment_and_one_of_an_older_checkpoint_stay() {
         }
         last
     };
+
     assert_eq!(step(), CompactionStep::Waiting);
     let now = replica.files();
     assert!(files.iter().all(|file| now.contains(file)), "only an unfinished file was added");
@@ -277,6 +295,7 @@ fn a_trimmed_log_is_compacted_up_to_the_beginning_of_a_segment() {
     let start = bases[3].plus(1);
     replica.writer.set_log_start(start).unwrap();
     assert_eq!(replica.reader().compactable_end(start), bases[3]);
+
     let goal = CompactionGoal {
         keys: replica.reader().compactable_end(replica.reader().end()),
         tombstones: bases[1],
@@ -293,6 +312,7 @@ fn runs_that_end_early_do_not_stop_the_next_ones() {
     let undisturbed = Replica::on(disk.fork(), &state);
     let goal = goal(&undisturbed.reader());
     undisturbed.compact(goal, KEYS_MAX, 1 << 20);
+
     for keys_max in 1..=12 {
         let replica = Replica::on(disk.fork(), &state);
         for steps_max in 1..=400 {
@@ -304,6 +324,7 @@ fn runs_that_end_early_do_not_stop_the_next_ones() {
                 }
             }
         }
+
         assert!(replica.reader().compacted().has_reached(goal), "with {keys_max} keys in memory");
         assert_eq!(undisturbed.files(), replica.files(), "with {keys_max} keys in memory");
     }
@@ -315,8 +336,10 @@ fn runs_that_end_early_do_not_stop_the_next_ones() {
 fn a_crash_at_any_point_leaves_whole_segments() {
     let (clean, state) = written();
     let undisturbed = Replica::on(clean.fork(), &state);
-    let (all, goal) = (records(&undisturbed.reader(), 0), goal(&undisturbed.reader()));
+    let all = records(&undisturbed.reader(), 0);
+    let goal = goal(&undisturbed.reader());
     undisturbed.compact(goal, KEYS_MAX, 1 << 20);
+
     let expected = undisturbed.files();
     let must_stay = compacted(&all, goal);
     let mut points = 0;
@@ -324,15 +347,18 @@ fn a_crash_at_any_point_leaves_whole_segments() {
         let disk = clean.fork();
         let replica = Replica::on(disk.fork(), &state);
         replica.disk.stop_at(replica.disk.changes() + points);
+
         let run = || {
             while let Some(mut run) = Compaction::new(replica.reader(), goal, Offset(u64::MAX), KEYS_MAX) {
                 while run.step(2_000).ok()? != CompactionStep::Done {}
             }
             Some(())
         };
+
         if run().is_some() && !replica.disk.is_stopped() {
             break;
         }
+
         let Replica { disk: stopped, engine, writer } = replica;
         drop((writer, engine));
         let crashes = [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed: points }];
@@ -361,16 +387,20 @@ fn a_fault_at_any_call_leaves_whole_segments() {
     let must_stay = compacted(&records(&undisturbed.reader(), 0), goal);
     undisturbed.disk.note_calls();
     undisturbed.compact(goal, KEYS_MAX, 2_000);
-    let (calls, expected) = (undisturbed.disk.calls(), undisturbed.files());
+
+    let calls = undisturbed.disk.calls();
+    let expected = undisturbed.files();
     let mut done: BTreeMap<(Operation, PathBuf), u32> = BTreeMap::new();
     let mut failures = 0;
     let one_in = sized(5, 1);
+
     for (number, Call { operation, path, .. }) in calls.into_iter().enumerate() {
         let nth = done.entry((operation, path.clone())).or_default();
         let after = std::mem::replace(nth, *nth + 1);
         if number % one_in != 0 {
             continue;
         }
+
         for (failure, written) in [(Failure::Io, Written::Half), (Failure::NoSpace, Written::Nothing)] {
             let replica = Replica::on(clean.fork(), &state);
             let path_contains = path.to_string_lossy().into_owned();
@@ -385,10 +415,12 @@ fn a_fault_at_any_call_leaves_whole_segments() {
                     && step != CompactionStep::Done
                 {}
             }
+
             let place = format!("{operation:?} number {after} of {}", path.display());
             replica.disk.clear_faults();
             assert_eq!(records(&replica.reader(), 0), must_stay, "{place}");
             assert_eq!(replica.files(), expected, "{place}");
+
             let Replica { disk, engine, writer } = replica;
             drop((writer, engine));
             disk.crash(Crash::LoseUnsynced);
@@ -403,7 +435,9 @@ fn a_fault_at_any_call_leaves_whole_segments() {
 fn the_append_time_of_a_removed_record_is_that_of_the_next_one_that_is_left() {
     let (disk, state) = written_with(false);
     let replica = Replica::on(disk, &state);
-    let (reader, end) = (replica.reader(), state.end);
+    let reader = replica.reader();
+    let end = state.end;
+
     // A value begins with the number of its batch, and the append time is 10 times that number.
     let before = records(&reader, 0);
     let time_of = |offset: u64| reader.append_time_from(Offset(offset)).unwrap();
@@ -413,6 +447,7 @@ fn the_append_time_of_a_removed_record_is_that_of_the_next_one_that_is_left() {
         let expected = number.map(|number| TimestampMs(10 * number.parse::<i64>().unwrap()));
         assert!(expected.is_none() || time_of(*offset) == expected, "{offset}");
     }
+
     replica.compact(CompactionGoal { keys: state.active_base, tombstones: Offset::ZERO }, KEYS_MAX, u64::MAX);
     let first_left = usize::try_from(records(&reader, 0)[0].0).unwrap();
     assert!(times[first_left] > times[0]);

@@ -77,6 +77,7 @@ impl Storage for Watched {
         if segment {
             now(&self.moments.at_open);
         }
+
         let file = self.disk.open(path, mode)?;
         if segment {
             now(&self.moments.after_open);
@@ -138,9 +139,11 @@ impl File for WatchedFile {
         if !self.moments.syncing.lock().unwrap().insert(self.path.clone()) {
             self.moments.overlapped.store(true, Ordering::SeqCst);
         }
+
         for _ in 0..20 {
             std::thread::yield_now();
         }
+
         let synced = self.file.sync();
         self.moments.syncing.lock().unwrap().remove(&self.path);
         if self.path.extension().is_some_and(|extension| extension == "seg") {
@@ -221,6 +224,7 @@ fn a_log_that_is_being_opened_is_not_opened_by_another() {
     disk.inject(Fault::next(Operation::List, Failure::Io).on_path("logs/7/3"));
     assert!(engine.open_log(LOG, CONFIG, Some(&state)).is_err(), "the disk failed");
     assert!(refused.load(Ordering::SeqCst), "the second caller must be refused");
+
     let (writer, _) = open(&engine, Some(&state));
     assert_eq!(writer.state().end, state.end);
     assert!(matches!(engine.open_log(LOG, CONFIG, Some(&state)), Err(LogError::AlreadyOpen { .. })));
@@ -238,12 +242,15 @@ fn a_log_that_is_opened_while_orphans_are_removed_keeps_its_files() {
     drop((writer, first));
 
     let (engine, moments) = watched(&disk);
-    let (other, opened) = (Arc::clone(&engine), Arc::new(Mutex::new(None)));
-    let (slot, at) = (Arc::clone(&opened), state);
+    let other = Arc::clone(&engine);
+    let opened = Arc::new(Mutex::new(None));
+    let slot = Arc::clone(&opened);
+    let at = state;
     *moments.at_list.lock().unwrap() = Some(Box::new(move || {
         *slot.lock().unwrap() = Some(other.open_log(LOG, CONFIG, Some(&at)).unwrap().0);
     }));
     engine.write_checkpoint(&without).unwrap();
+
     let writer = opened.lock().unwrap().take().expect("it was opened meanwhile");
     assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 3);
 }
@@ -257,6 +264,7 @@ fn the_checkpoint_of_a_trim_names_only_what_is_durable() {
     let (engine, moments) = watched_embedded(&disk);
     let (log, _) = engine.open_log(LOG, CONFIG).unwrap();
     log.append(&batch(1, 2, 10), NOW).unwrap();
+
     let other = log.clone();
     *moments.after_sync.lock().unwrap() = Some(Box::new(move || {
         other.append(&batch(2, 1, 10), NOW).unwrap();
@@ -264,6 +272,7 @@ fn the_checkpoint_of_a_trim_names_only_what_is_durable() {
     log.trim(Offset(1)).unwrap();
     drop((log, engine));
     disk.crash(Crash::LoseUnsynced);
+
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, []);
     assert_eq!(log.reader().end(), Offset(3));
@@ -280,6 +289,7 @@ fn a_segment_that_goes_while_it_is_opened_is_not_a_lost_file() {
             let (engine, moments) = watched(&disk);
             let (mut writer, _) = engine.open_log(LOG, CONFIG, None).unwrap();
             append(&mut writer, 1..=30);
+
             let reader = writer.reader();
             let other = Arc::clone(&engine);
             let goes: Step = Box::new(move || {
@@ -290,6 +300,7 @@ fn a_segment_that_goes_while_it_is_opened_is_not_a_lost_file() {
                     writer.set_log_start(Offset(50)).unwrap();
                 }
             });
+
             *if early { &moments.at_open } else { &moments.after_open }.lock().unwrap() = Some(goes);
             match reader.read(Offset(0), 1) {
                 Err(ReadError::Removed { .. }) => assert!(removed),
@@ -310,13 +321,17 @@ fn a_log_that_is_removed_while_its_next_file_is_made_leaves_nothing() {
         let (engine, moments) = watched(&disk);
         let (mut writer, _) = engine.open_log(LOG, CONFIG, None).unwrap();
         append(&mut writer, 1..=entries);
-        let (known, other) = (disk.files(), Arc::clone(&engine));
+
+        let known = disk.files();
+        let other = Arc::clone(&engine);
         *moments.at_open.lock().unwrap() = Some(Box::new(move || other.remove_log(LOG).unwrap()));
+
         let refused = (entries + 1..entries + 100).find_map(|index| {
             let (batch, stamp) = entry(index);
             writer.append(&batch, stamp).err()
         });
         assert!(matches!(refused, Some(AppendError::Removed { .. })), "{refused:?}");
+
         drop(writer);
         assert!(disk.files().iter().all(|path| !path.starts_with("/data/logs")), "{known:?}");
         assert_eq!(disk.storage().list(&data().join("logs")).unwrap(), []);
@@ -337,15 +352,18 @@ fn a_trim_blocks_nothing_while_it_syncs_and_unlinks() {
         log.append_durable(&batch(number, 1, 1_000), NOW).unwrap();
         other.append_durable(&batch(number, 1, 1_000), NOW).unwrap();
     }
+
     let reached = Arc::new(AtomicU64::new(0));
     let step = || -> Step {
-        let (log, reached) = (log.clone(), Arc::clone(&reached));
+        let log = log.clone();
+        let reached = Arc::clone(&reached);
         Box::new(move || {
             let at = log.append_durable(&batch(99, 1, 10), NOW).unwrap().base_offset;
             assert_eq!(log.reader().read(at, 1).unwrap().batches.len(), 1);
             reached.fetch_add(1, Ordering::SeqCst);
         })
     };
+
     *moments.at_rename.lock().unwrap() = Some(step());
     log.trim(Offset(5)).unwrap();
     let other_trims = other.clone();
@@ -354,15 +372,18 @@ fn a_trim_blocks_nothing_while_it_syncs_and_unlinks() {
         first();
         other_trims.trim(Offset(7)).unwrap();
     }));
+
     // Twice, because files named by the older of two checkpoints are kept.
     for _ in 0..2 {
         log.trim(Offset(18)).unwrap();
     }
+
     assert_eq!(reached.load(Ordering::SeqCst), 2);
     assert_eq!(
         (log.reader().start(), log.reader().end(), other.reader().start()),
         (Offset(18), Offset(22), Offset(7))
     );
+
     drop((log, other, engine));
     disk.crash(Crash::LoseUnsynced);
     let (log, recovery) = shared(&disk);
@@ -376,7 +397,8 @@ fn a_callback_may_append_to_sync_and_trim_the_log_it_waited_for() {
     let (_disk, log) = empty_embedded(7);
     let back = Arc::new(AtomicU64::new(0));
     let ask = |number| {
-        let (log, back) = (log.clone(), Arc::clone(&back));
+        let log = log.clone();
+        let back = Arc::clone(&back);
         let ask = move || {
             log.append_durable(&batch(number, 1, 3_000), NOW).unwrap();
             log.append(&batch(number, 1, 10), NOW).unwrap();
@@ -386,6 +408,7 @@ fn a_callback_may_append_to_sync_and_trim_the_log_it_waited_for() {
         };
         Box::new(ask)
     };
+
     let reader = log.reader();
     let early = reader.seeing(Visible::Appended);
     let end = || early.end();
@@ -404,12 +427,14 @@ fn a_callback_may_append_to_sync_and_trim_the_log_it_waited_for() {
             log.append(&batch(1, 1, 3_500), NOW).and_then(|_| log.append(&batch(1, 1, 3_500), NOW)).unwrap();
         },
     ];
+
     for (done, call) in (1..).zip(calls) {
         let _waiting =
             if done == 4 { reader.on_advance(end(), ask(done)) } else { early.on_advance(end(), ask(done)) };
         call();
         assert_eq!(back.load(Ordering::SeqCst), done);
     }
+
     let _waiting = reader.on_advance(end(), ask(5));
     log.append(&batch(1, 1, 10), NOW).unwrap();
     log.sync().unwrap();

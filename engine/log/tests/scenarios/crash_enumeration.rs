@@ -37,9 +37,11 @@ fn live(disk: &SimDisk, promised: &mut Promised, last: u64) -> Option<()> {
     let boot_epoch = engine.identity().boot_epoch;
     assert!(boot_epoch > promised.boot_epoch, "boot epoch {boot_epoch} after {promised:?}");
     promised.boot_epoch = boot_epoch;
+
     let loaded = engine.load_checkpoint(GROUP).inspect_err(|e| going(e)).ok()?.map(|loaded| loaded.newest);
     let applied = loaded.as_ref().map_or(0, |newest| newest.applied.index.get());
     assert!(applied >= promised.checkpoint, "checkpoint {applied} after {promised:?}");
+
     let state = loaded.map(|newest| newest.logs[0].state.clone());
     let opened = engine.open_log(LOG, CONFIG, state.as_ref()).inspect_err(|e| going(e)).ok()?;
     let (mut writer, recovery) = opened;
@@ -54,6 +56,7 @@ fn live(disk: &SimDisk, promised: &mut Promised, last: u64) -> Option<()> {
             promised.checkpoint = index;
         }
     }
+
     let batches = read_all(&writer.reader(), Offset(0)).inspect_err(|e| going(e)).ok()?;
     assert_eq!(batches.len(), usize::try_from(last).unwrap());
     (!disk.is_stopped()).then_some(())
@@ -79,6 +82,7 @@ fn a_crash_at_any_point_leaves_what_was_promised_and_ends_in_the_same_bytes() {
     let clean = formatted(1);
     let undisturbed = clean.fork();
     live(&undisturbed, &mut Promised::default(), LAST).unwrap();
+
     let expected = log_files(&undisturbed);
     let mut images = BTreeSet::new();
     let mut points = 0;
@@ -93,6 +97,7 @@ fn a_crash_at_any_point_leaves_what_was_promised_and_ends_in_the_same_bytes() {
         }
         points += 1;
     }
+
     assert!(points > 60, "{points} points");
     assert!(images.len() > 150, "{} distinct images", images.len());
 }
@@ -124,6 +129,7 @@ fn recovery_that_is_cut_short_anywhere_is_recovered_from() {
     let clean = formatted(1);
     let (torn, promised) = stopped_after(&clean, 55).unwrap();
     torn.crash(Crash::PowerCut { seed: 4 });
+
     let mut points = 0;
     loop {
         let disk = torn.fork();
@@ -132,6 +138,7 @@ fn recovery_that_is_cut_short_anywhere_is_recovered_from() {
         if live(&disk, &mut seen, LAST).is_some() {
             break;
         }
+
         for crash in crashes(points) {
             let disk = disk.fork();
             disk.crash(crash);
@@ -166,6 +173,7 @@ fn formatting_that_is_cut_short_anywhere_can_be_repeated() {
                 Engine::open(disk.storage(), data(), options()).unwrap();
             }
         }
+
         if done {
             break;
         }
@@ -189,6 +197,7 @@ fn opening_or_formatting_that_is_cut_short_anywhere_can_be_repeated() {
         Ok::<_, OpenError>(engine.identity().incarnation)
     };
     let mut points = 0;
+
     loop {
         let stopped = SimDisk::new(1);
         stopped.stop_at(points);
@@ -200,6 +209,7 @@ fn opening_or_formatting_that_is_cut_short_anywhere_can_be_repeated() {
             assert!(!done || first == Incarnation(2), "point {points}, {crash:?}: formatted twice");
             assert_eq!(start(&disk, 4).unwrap(), first);
         }
+
         if done {
             break;
         }
@@ -216,6 +226,7 @@ fn a_directory_with_logs_and_no_identity_is_not_formatted() {
     for copy in ["a", "b"] {
         disk.storage().remove(&data().join("identity").join(copy)).unwrap();
     }
+
     let before = disk.fingerprint();
     let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(3) };
     let refused = embedded::Engine::open_or_format(disk.storage(), data(), new, options());

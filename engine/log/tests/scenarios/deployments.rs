@@ -65,11 +65,13 @@ fn a_foreign_file_on_another_disk_is_quarantined_and_does_not_block_a_log() {
     };
     let (disk, state) = on_its_own_disk();
     replace_file(&disk, &foreign, b"of a person").unwrap();
+
     let (writer, _) = open(&engine(&disk), Some(&state));
     assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 40);
     let pieces = quarantined(&disk);
     assert_eq!((pieces.len(), disk.files().contains(&foreign)), (1, false));
     assert_eq!(read_file(&disk, &pieces[0]), b"of a person");
+
     // The same if there is no space for a copy.
     let (disk, state) = on_its_own_disk();
     replace_file(&disk, &foreign, b"of a person").unwrap();
@@ -77,6 +79,7 @@ fn a_foreign_file_on_another_disk_is_quarantined_and_does_not_block_a_log() {
         lasting: Lasting::Always,
         ..Fault::next(Operation::Write, Failure::NoSpace).on_path(".piece")
     });
+
     let (writer, _) = open(&engine(&disk), Some(&state));
     assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 40);
     assert_eq!(read_file(&disk, &foreign), b"of a person");
@@ -86,15 +89,18 @@ fn a_foreign_file_on_another_disk_is_quarantined_and_does_not_block_a_log() {
 #[test]
 fn a_staged_segment_is_adopted_on_another_disk() {
     let (disk, state) = on_its_own_disk();
-    let (own, staged) = (segment_path(0), data().join("staged"));
+    let own = segment_path(0);
+    let staged = data().join("staged");
     let bytes = read_file(&disk, &own);
     replace_file(&disk, &staged, &bytes).unwrap();
     disk.storage().remove(&own).unwrap();
+
     let again = engine(&disk);
     again.adopt_segment(LOG, Offset(0), &staged).unwrap();
     assert!(!disk.files().contains(&staged));
     drop(again);
     disk.crash(Crash::LoseUnsynced);
+
     let (writer, recovery) = open(&engine(&disk), Some(&state));
     assert_eq!(recovery.damage, []);
     assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 40);
@@ -109,6 +115,7 @@ fn a_sync_of_a_deleted_segment_fails_and_one_of_a_trimmed_segment_does_not() {
     writer.set_log_start(Offset(50)).unwrap();
     engine.write_checkpoint(&crate::world::checkpoint(60, &writer)).unwrap();
     assert!(!log_files(&disk).iter().any(|(path, _)| *path == segment_path(0)), "unlinked before its sync");
+
     before.run().unwrap();
     append(&mut writer, 61..=62);
     let active = log_files(&disk).pop().unwrap().0;
@@ -129,19 +136,23 @@ fn more_logs_take_records_than_files_may_be_open() {
     let log = |number| LogId { generation: Generation(number), partition: Partition(0) };
     let mut writers: Vec<_> =
         (1..=20).map(|number| engine.open_log(log(number), CONFIG, None).unwrap().0).collect();
+
     for index in 1..=30 {
         for writer in &mut writers {
             append(writer, [index]);
             assert!(engine.writer_files() <= 4 && engine.open_files() <= 4);
         }
     }
+
     for writer in &writers {
         writer.sync_target().run().unwrap();
         assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 30);
     }
+
     let states: Vec<_> = writers.iter().map(tidelog_engine::log::LogWriter::state).collect();
     drop((writers, engine));
     disk.crash(Crash::LoseUnsynced);
+
     let engine = crate::world::engine(&disk);
     for (state, number) in states.iter().zip(1..) {
         let (writer, recovery) = engine.open_log(log(number), CONFIG, Some(state)).unwrap();

@@ -29,6 +29,7 @@ fn crash_before_sync_loses_only_the_unsynced_batch() {
     let lost = log.append(&batch(2, 1, 10), NOW).unwrap();
     assert_eq!(log.reader().end(), Offset(1), "readers see only durable records");
     assert_eq!(log.reader().seeing(Visible::Appended).end(), Offset(2));
+
     disk.crash(Crash::LoseUnsynced);
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, []);
@@ -43,7 +44,8 @@ fn one_sync_serves_all_threads_that_wait() {
     let appended = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..8 {
-            let (log, appended) = (log.clone(), &appended);
+            let log = log.clone();
+            let appended = &appended;
             scope.spawn(move || {
                 for number in 0..25 {
                     let sent = batch(thread * 100 + number, 1, 50);
@@ -55,6 +57,7 @@ fn one_sync_serves_all_threads_that_wait() {
         }
     });
     disk.crash(Crash::LoseUnsynced);
+
     let (log, _) = shared(&disk);
     assert_eq!(read_all(&log.reader(), Offset(0)).unwrap().len(), 200);
     assert_eq!(appended.into_inner(), 200);
@@ -82,6 +85,7 @@ fn damage_below_the_synced_mark_is_corruption() {
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
+
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, [Offset(0)..Offset(2)]);
     assert!(
@@ -110,10 +114,12 @@ fn a_marker_proves_that_the_last_group_was_durable() {
             log.idle().unwrap();
             assert_eq!(log_files(&disk), before, "one marker is enough");
         }
+
         drop(log);
         disk.crash(Crash::ProcessOnly);
         let frame = 48 + u64::try_from(batch(1, 2, 10).bytes().len()).unwrap();
         disk.flip_bit(&segment_path(0), Position(80 + frame + 48 + 70), 2).unwrap();
+
         let (log, recovery) = shared(&disk);
         if marked {
             assert_eq!(recovery.damage, [last.base_offset..last.last_offset.plus(1)]);
@@ -147,10 +153,12 @@ fn a_trim_survives_a_restart() {
     for to in [20, 30, 41] {
         log.trim(Offset(to)).unwrap();
     }
+
     assert!(log_files(&disk).len() < files);
     assert!(matches!(log.trim(Offset(61)), Err(EmbeddedError::Log(_))));
     drop(log);
     disk.crash(Crash::LoseUnsynced);
+
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, []);
     assert_eq!(log.reader().start(), Offset(41));
@@ -166,6 +174,7 @@ fn after_a_purge_offsets_and_chain_go_on() {
     for _ in 0..3 {
         log.trim(Offset(3)).unwrap();
     }
+
     assert_eq!(log_files(&disk).iter().map(|(_, content)| content.0.len()).collect::<Vec<_>>(), [80]);
     drop(log);
     disk.crash(Crash::LoseUnsynced);
@@ -189,11 +198,13 @@ fn each_reader_is_woken_by_what_it_sees_itself() {
         };
         log.reader().seeing(visible).on_advance(Offset(offset), Box::new(wake))
     };
+
     let counts = || [0, 1].map(|number: usize| woken[number].load(Ordering::SeqCst));
     let _durable = wait(0, Visible::Durable, 0);
     let _early = wait(1, Visible::Appended, 0);
     log.append(&batch(1, 1, 10), NOW).unwrap();
     assert_eq!(counts(), [0, 1], "by the append");
+
     let _early = wait(1, Visible::Appended, 0);
     assert_eq!(counts(), [0, 2], "already visible to this reader");
     log.sync().unwrap();
@@ -212,6 +223,7 @@ fn who_waits_is_woken_by_the_end_of_a_segment_even_without_a_next_one() {
         counts.fetch_add(1, Ordering::SeqCst);
     };
     let _waiting = log.reader().on_advance(Offset(0), Box::new(wake));
+
     disk.inject(Fault::next(Operation::Create, Failure::NoSpace).on_path(".seg"));
     let refused = log.append(&batch(2, 1, 3_000), NOW);
     assert!(matches!(refused, Err(EmbeddedError::Append(AppendError::DiskFull { .. }))));
@@ -228,6 +240,7 @@ fn a_removed_log_gives_its_files_back_though_it_was_trimmed() {
     append_durably(&log, 0..40, 1, 500, NOW);
     log.trim(Offset(5)).unwrap();
     assert!(!log_files(&disk).is_empty());
+
     drop(log);
     engine.remove_log(LOG).unwrap();
     assert_eq!(log_files(&disk), []);
@@ -245,6 +258,7 @@ fn what_a_trim_records_after_a_restart_on_a_sealed_segment_can_be_read() {
     append_durably(&log, 0..20, 1, 500, NOW);
     log.trim(Offset(1)).unwrap();
     drop(log);
+
     // The next segment is missing, as after a crash just before its creation.
     disk.crash(Crash::ProcessOnly);
     let last = log_files(&disk).into_iter().map(|(path, _)| path).max().unwrap();
@@ -267,6 +281,7 @@ fn a_file_in_which_nothing_verifies_says_nothing_about_the_log() {
     log.append_durable(&batch(1, 2, 100), NOW).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
+
     let file = disk.open(&segment_path(139), OpenMode::CreateNew).unwrap();
     file.write_at(Position::ZERO, &[&[9; 300]]).unwrap();
     for next in 2..5 {
@@ -287,16 +302,20 @@ fn damage_shown_only_by_a_quarantined_file_is_remembered() {
     append_durably(&log, 0..20, 1, 500, NOW);
     drop(log);
     disk.crash(Crash::ProcessOnly);
+
     let mut files: Vec<_> = log_files(&disk).into_iter().map(|(path, _)| path).collect();
     files.sort();
     let last = files.pop().unwrap();
     for path in &files {
         disk.remove(path).unwrap();
     }
+
     disk.open(&last, OpenMode::ReadWrite).unwrap().truncate(100).unwrap();
     let (log, recovery) = shared(&disk);
-    let (end, damage) = (log.reader().seeing(Visible::Appended).end(), recovery.damage);
+    let end = log.reader().seeing(Visible::Appended).end();
+    let damage = recovery.damage;
     assert!(end > Offset(0) && damage == [Offset(0)..end], "{end} {damage:?}");
+
     drop(log);
     disk.crash(Crash::ProcessOnly);
     let (log, recovery) = shared(&disk);
@@ -314,19 +333,23 @@ fn a_last_segment_with_many_holes_is_read_twice_and_not_once_for_each() {
     for number in 0..400 {
         log.append(&batch(number, 1, 20_000), NOW).unwrap();
     }
+
     log.sync().unwrap();
     log.idle().unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
+
     let frame = 48 + u64::try_from(batch(0, 1, 20_000).bytes().len()).unwrap();
     let holes: Vec<u64> = (5..400).step_by(20).collect();
     for hole in &holes {
         disk.flip_bit(&segment_path(0), Position(80 + hole * frame + 48 + 70), 2).unwrap();
     }
+
     let len = u64::try_from(read_file(&disk, &segment_path(0)).len()).unwrap();
     disk.note_calls();
     let (log, recovery) = embedded_engine(&disk).open_log(LOG, config).unwrap();
     drop(log);
+
     let lost: Vec<_> = holes.iter().map(|hole| Offset(*hole)..Offset(hole + 1)).collect();
     assert_eq!(recovery.damage, lost);
     let reads = disk.calls().into_iter().filter(|call| call.operation == Operation::Read);
@@ -357,6 +380,7 @@ fn a_trim_that_failed_does_not_take_effect_with_another_logs_trim() {
     for log in &logs {
         append_durably(log, 0..60, 1, 300, NOW);
     }
+
     disk.inject(Fault::next(Operation::Create, Failure::Io).on_path("checkpoints"));
     assert!(matches!(logs[0].trim(Offset(40)), Err(EmbeddedError::Checkpoint(_))));
     logs[1].trim(Offset(5)).unwrap();
@@ -404,6 +428,7 @@ fn one_damaged_checkpoint_of_log_starts_does_no_harm() {
         for to in 1..=trims {
             log.trim(Offset(10 * to)).unwrap();
         }
+
         drop(log);
         disk.crash(Crash::ProcessOnly);
         let damage_newest = || {
@@ -412,10 +437,12 @@ fn one_damaged_checkpoint_of_log_starts_does_no_harm() {
             disk.flip_bit(&starts.max().unwrap(), Position(40), 3).unwrap();
         };
         damage_newest();
+
         let (log, recovery) = shared(&disk);
         assert_eq!(recovery.damage, []);
         let start = log.reader().start();
         assert!(start >= Offset(10 * trims.saturating_sub(1).max(1)), "{start}");
+
         // One checkpoint remains. The next trim makes it two again.
         log.trim(Offset(45)).unwrap();
         drop(log);
@@ -436,12 +463,14 @@ fn a_trim_of_a_log_whose_end_is_refused_keeps_where_it_ended() {
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk.inject(Fault::next(Operation::Open, Failure::Io).on_path("00000000000000000004.seg"));
+
     let (log, recovery) = shared(&disk);
     assert_eq!((recovery.read_only, log.reader().end()), (Some(segment_path(4)), Offset(4)));
     log.trim(Offset(3)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk.remove(&segment_path(4)).unwrap();
+
     let (log, recovery) = shared(&disk);
     assert_eq!((log.reader().start(), recovery.damage), (Offset(3), vec![Offset(4)..Offset(6)]));
     assert_eq!(log.append_durable(&batch(6, 1, 10), NOW).unwrap().base_offset, Offset(6));

@@ -53,9 +53,11 @@ fn readers_of_a_removed_log_are_told_also_when_its_writer_went_first() {
     let _waiting = reader.on_advance(reader.end(), callback);
     drop(writer);
     assert_eq!(read_all(&reader, Offset(0)).unwrap().len(), 30, "a closed log can still be read");
+
     engine.remove_log(LOG).unwrap();
     assert_eq!(woken.load(Ordering::SeqCst), 1);
     assert_removed(&reader);
+
     let mut next = next_generation(&engine);
     append(&mut next, 1..=3);
     assert_removed(&reader);
@@ -73,6 +75,7 @@ fn a_writer_of_a_removed_log_is_refused() {
     let (batch, stamp) = entry(4);
     assert!(matches!(writer.append(&batch, stamp), Err(AppendError::Removed { log: LOG })));
     assert!(matches!(writer.set_log_start(Offset(2)), Err(LogError::Removed { log: LOG })));
+
     let again = engine.open_log(LOG, CONFIG, None);
     assert!(matches!(again, Err(LogError::AlreadyOpen { .. })), "the old writer still exists");
     let mut next = next_generation(&engine);
@@ -114,11 +117,13 @@ fn a_sync_job_of_a_removed_log_has_nothing_to_fail_at() {
 #[test]
 fn handles_of_an_earlier_opening_are_refused() {
     let (_disk, engine, writer) = replica_with(1, 1..=3);
-    let (reader, job) = (writer.reader(), writer.sync_target());
+    let reader = writer.reader();
+    let job = writer.sync_target();
     let (woken, callback) = waker();
     let _waiting = reader.on_advance(reader.end(), callback);
     let state = make_checkpoint(&engine, 3, &writer);
     drop(writer);
+
     let (mut writer, _) = open(&engine, Some(&state));
     assert_eq!(woken.load(Ordering::SeqCst), 1);
     assert!(matches!(reader.read(Offset(0), 1), Err(ReadError::Reopened { log: LOG })));
@@ -145,6 +150,7 @@ fn a_file_of_an_earlier_generation_is_quarantined() {
     let dir = data().join("logs/8/3");
     disk.storage().create_dir(&dir).unwrap();
     copy(&disk, &read_file(&disk, &segment_path(0)), &dir.join(segment::file_name(Offset(0))));
+
     let seen = |recovery: &LogRecovery| recovery.findings.iter().map(|one| one.seen).collect::<Vec<_>>();
     {
         let disk = disk.fork();
@@ -155,6 +161,7 @@ fn a_file_of_an_earlier_generation_is_quarantined() {
         assert!(matches!(refused, Err(EmbeddedError::Append(AppendError::Fenced { .. }))));
         assert_eq!((next.reader().start(), next.reader().end()), (Offset(0), Offset(0)));
     }
+
     let (next, recovery) = engine(&disk).open_log(NEXT_GENERATION, CONFIG, None).unwrap();
     assert_eq!((seen(&recovery), next.replay_pending()), (vec![Seen::Misplaced], 0));
     assert_eq!((next.reader().start(), next.reader().end()), (Offset(0), Offset(0)));
@@ -168,15 +175,18 @@ fn frames_of_an_earlier_generation_are_cut() {
     let (disk, first, writer) = replica_with(1, 1..=5);
     let mut next = next_generation(&first);
     append(&mut next, 1..=3);
+
     let old = read_file(&disk, &segment_path(0));
     let state = make_checkpoint(&first, 3, &next);
     drop((writer, next, first));
+
     let path = data().join("logs/8/3").join(segment::file_name(Offset(0)));
     let before = read_file(&disk, &path);
     // The position of the fourth frame contains the fourth frame of the previous generation,
     // complete and at its own position.
     let file = disk.storage().open(&path, OpenMode::ReadWrite).unwrap();
     file.write_at(Position(file.len().unwrap()), &[&old[before.len()..]]).unwrap();
+
     let second = engine(&disk);
     let (next, recovery) = second.open_log(NEXT_GENERATION, CONFIG, Some(&state)).unwrap();
     assert_eq!(recovery.findings.iter().map(|one| one.seen).collect::<Vec<_>>(), [Seen::Broken]);
@@ -194,6 +204,7 @@ fn a_pin_of_an_earlier_generation_keeps_only_its_files() {
     let pin = first.pin(vec![(LOG, Offset(0))]);
     drop(writer);
     first.remove_log(LOG).unwrap();
+
     let mut next = next_generation(&first);
     append(&mut next, 1..=5);
     next.sync_target().run().unwrap();
@@ -207,6 +218,7 @@ fn a_pin_of_an_earlier_generation_keeps_only_its_files() {
     let fork = disk.fork();
     let newest = fork.files().into_iter().rfind(|path| path.starts_with(data().join("checkpoints"))).unwrap();
     fork.flip_bit(&newest, Position(30), 1).unwrap();
+
     let second = engine(&fork);
     let older = second.load_checkpoint(GROUP).unwrap().unwrap().newest;
     let (writer, recovery) = second.open_log(LOG, CONFIG, Some(&older.logs[0].state)).unwrap();
@@ -234,6 +246,7 @@ fn a_trim_inside_a_segment_refuses_what_is_below_and_serves_the_rest() {
         let refused = reader.read(Offset(below), 1);
         assert!(matches!(refused, Err(ReadError::OutOfRange { start: Offset(5), .. })));
     }
+
     let read = reader.read(Offset(5), 1).unwrap();
     assert_eq!((read.batches.len(), read.next), (1, Offset(6)), "the whole batch that contains it");
     assert_eq!(reader.offset_at_time(TimestampMs(0)).unwrap(), Some((Offset(5), TimestampMs(3_000))));
@@ -253,16 +266,20 @@ fn a_purged_log_goes_on_under_its_readers() {
     assert_eq!(reader.read(Offset(10), 1).unwrap().batches.len(), 0);
     assert_eq!(reader.end_and_chain(), (Offset(10), last.chain));
     assert_eq!(woken.load(Ordering::SeqCst), 0, "no new record");
+
     let next = append(&mut writer, [6]).pop().unwrap();
     assert_eq!(woken.load(Ordering::SeqCst), 1);
     assert_eq!(next.base_offset, Offset(10));
     assert_eq!(reader.chain_at(Offset(10)).unwrap(), last.chain, "the header of the new segment contains it");
     assert_eq!(read_all(&reader, Offset(10)).unwrap().len(), 1);
+
     drop(reader);
-    let (state, job) = (writer.state(), writer.sync_target());
+    let state = writer.state();
+    let job = writer.sync_target();
     job.run().unwrap();
     drop((writer, engine));
     disk.crash(Crash::LoseUnsynced);
+
     let second = crate::world::engine(&disk);
     let (writer, recovery) = open(&second, Some(&state));
     assert_eq!(recovery.damage, []);
@@ -275,6 +292,7 @@ fn a_log_is_free_when_its_last_handle_is_dropped() {
     let (disk, log) = empty_embedded(1);
     log.append_durable(&batch(1, 1, 10), TimestampMs(1)).unwrap();
     drop(log);
+
     let engine = embedded_engine(&disk);
     let (log, _) = engine.open_log(LOG, CONFIG).unwrap();
     let reader = log.reader();
@@ -296,9 +314,11 @@ fn a_log_can_begin_above_offset_0() {
         assert_eq!((recovery.damage, writer.state()), (Vec::new(), begin.clone()));
         assert!(matches!(writer.reader().read(Offset(99), 1), Err(ReadError::OutOfRange { .. })));
         assert_eq!(make_checkpoint(&before, 1, &writer), begin);
+
         let appended = append(&mut writer, 2..=20);
         assert_eq!(appended[0].base_offset, Offset(100));
-        let (files, all) = (log_files(&disk), read_all(&writer.reader(), Offset(100)).unwrap());
+        let files = log_files(&disk);
+        let all = read_all(&writer.reader(), Offset(100)).unwrap();
         drop((writer, before));
         disk.crash(crash);
 
@@ -308,6 +328,7 @@ fn a_log_can_begin_above_offset_0() {
         append(&mut writer, 2..=20);
         assert_eq!(log_files(&disk), files, "{crash:?}");
         assert_eq!(read_all(&writer.reader(), Offset(100)).unwrap(), all);
+
         let known = after.log_as_of(LOG, CONFIG, RaftIndex(20), 1_000_000).unwrap().state;
         let state = writer.state();
         assert_eq!((known.start, known.end, known.chain), (state.start, state.end, state.chain));

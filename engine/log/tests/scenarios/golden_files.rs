@@ -54,6 +54,7 @@ fn format_1_segment_files_are_read_and_go_on() {
         let file = disk.open(&segment_path(base), OpenMode::CreateNew).unwrap();
         file.write_at(Position::ZERO, &[bytes]).unwrap();
     }
+
     let (log, recovery) = shared(&disk);
     assert!(
         recovery.findings.iter().all(|finding| finding.verdict == RecoveryAction::Intact),

@@ -119,7 +119,8 @@ impl World {
                 let appended = match self.log_mut() {
                     Log::Embedded(log) => log.append(&batch, now).unwrap(),
                     Log::Consensus(writer, _) => {
-                        let (raft_index, leader_epoch) = (RaftIndex(entry), LeaderEpoch(1));
+                        let raft_index = RaftIndex(entry);
+                        let leader_epoch = LeaderEpoch(1);
                         writer
                             .append(
                                 &batch,
@@ -128,6 +129,7 @@ impl World {
                             .unwrap()
                     }
                 };
+
                 assert_eq!(appended.base_offset.get(), self.end());
                 self.batches.push((appended, batch.body(), times.clone()));
                 // Ending a segment syncs it too.
@@ -208,6 +210,7 @@ impl World {
                     self.batches.iter().skip_while(|(appended, ..)| appended.last_offset.get() < from);
                 let mut next = from;
                 let mut sum = 0;
+
                 for (number, bytes) in read.batches.iter().enumerate() {
                     let (appended, body, _) = holding.next().unwrap();
                     let batch = Batch::parse(bytes.clone(), BatchLimits::CAP).unwrap();
@@ -217,10 +220,12 @@ impl World {
                     assert!(number == 0 || sum <= max_bytes, "the result must respect the byte limit");
                     next = appended.last_offset.get() + 1;
                 }
+
                 assert_eq!(read.next, Offset(next));
                 assert_eq!(read.batches.is_empty(), from == end, "at least one if any is visible");
             }
         }
+
         let below = self.start.checked_sub(1).map(Offset);
         for outside in below.into_iter().chain([Offset(end + 1)]) {
             assert!(matches!(reader.read(outside, 1), Err(ReadError::OutOfRange { .. })));

@@ -46,6 +46,7 @@ fn below_the_checkpoint_nothing_is_opened_at_a_start() {
     let (disk, state) = checkpointed();
     let (active, sealed) = bases(&disk).split_last().map(|(last, rest)| (*last, rest.to_vec())).unwrap();
     refuse_sealed(&disk, &sealed);
+
     let engine = engine(&disk);
     let (mut writer, recovery) = open(&engine, Some(&state));
     assert!(recovery.is_clean());
@@ -88,13 +89,16 @@ fn an_idle_log_holds_no_file_open() {
 #[test]
 fn a_foreign_segment_is_refused_before_a_byte_of_it_is_served() {
     let (disk, state) = checkpointed();
-    let (base, next) = (bases(&disk)[1], bases(&disk)[2]);
+    let base = bases(&disk)[1];
+    let next = bases(&disk)[2];
     let file = disk.storage().open(&segment_path(base), OpenMode::ReadWrite).unwrap();
     let mut header = read_file(&disk, &segment_path(base))[..80].to_vec();
     header[16] ^= 1;
+
     let crc = crc32c::crc32c(&header[..76]);
     header[76..].copy_from_slice(&crc.to_le_bytes());
     file.write_at(Position::ZERO, &[&header]).unwrap();
+
     let before = log_files(&disk);
     let engine = engine(&disk);
     let (writer, _) = open(&engine, Some(&state));
@@ -102,6 +106,7 @@ fn a_foreign_segment_is_refused_before_a_byte_of_it_is_served() {
         let error = writer.reader().read(Offset(base), 10).unwrap_err();
         assert!(matches!(error, ReadError::Unusable(_)) && error.to_string().starts_with("E0104"), "{error}");
     }
+
     assert_eq!(found_late(&engine).findings.len(), 1, "reported once");
     assert_eq!(
         read_all(&writer.reader(), Offset(next)).unwrap().len(),
@@ -114,12 +119,14 @@ fn a_foreign_segment_is_refused_before_a_byte_of_it_is_served() {
 #[test]
 fn a_segment_of_another_history_is_not_served() {
     let (disk, state) = checkpointed();
-    let (base, next) = (bases(&disk)[1], bases(&disk)[2]);
+    let base = bases(&disk)[1];
+    let next = bases(&disk)[2];
     let (other, elsewhere, mut writer) = empty_replica(1);
     for index in 1..=60 {
         let (_, stamp) = entry(index);
         writer.append(&batch(index + 1_000, 2, 97), stamp).unwrap();
     }
+
     make_checkpoint(&elsewhere, 60, &writer);
     assert_eq!(bases(&other), bases(&disk), "the same offsets, different records");
     let file = disk.storage().open(&segment_path(base), OpenMode::ReadWrite).unwrap();
@@ -138,13 +145,16 @@ fn a_segment_of_another_history_is_not_served() {
 #[test]
 fn a_segment_that_vanishes_later_costs_its_range() {
     let (disk, state) = checkpointed();
-    let (first, second, third) = (bases(&disk)[0], bases(&disk)[1], bases(&disk)[2]);
+    let first = bases(&disk)[0];
+    let second = bases(&disk)[1];
+    let third = bases(&disk)[2];
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
     disk.storage().remove(&segment_path(second)).unwrap();
     writer.reader().inspect_all().unwrap();
     assert_eq!(writer.damage(), [Offset(second)..Offset(third)]);
     assert!(!writer.reader().read(Offset(first), 10).unwrap().batches.is_empty());
+
     writer.set_log_start(Offset(third)).unwrap();
     assert!(matches!(writer.reader().read(Offset(second), 10), Err(ReadError::OutOfRange { .. })));
     assert_eq!(writer.damage(), []);
@@ -176,11 +186,13 @@ fn logs_open_several_at_once_and_are_told_of() {
         writer.sync_target().run().unwrap();
         states.push(writer.state());
     }
+
     drop(first);
     for open_threads in [1, 4] {
         let told = std::sync::Arc::new(Told::default());
         let disk = disk.fork();
         disk.crash(Crash::ProcessOnly);
+
         let options = Options { open_threads, progress: Some(told.clone()), ..options() };
         let engine = Engine::open(disk.storage(), data(), options).unwrap();
         let taken = engine.open_log(log(7), CONFIG, Some(&states[7])).unwrap();
@@ -190,12 +202,14 @@ fn logs_open_several_at_once_and_are_told_of() {
             .map(|(state, number)| LogToOpen { log: log(number), config: CONFIG, state: Some(state) })
             .collect();
         let opened = engine.open_logs(&wanted);
+
         for (number, (opened, state)) in opened.iter().zip(&states).enumerate() {
             match opened {
                 Ok((writer, _)) => assert_eq!(&writer.state(), state),
                 Err(error) => assert_eq!((number, error.to_string().contains("E0105")), (7, true), "{error}"),
             }
         }
+
         let done = engine.open_progress();
         assert_eq!((done.logs_done, done.logs), (41, 41));
         let told = told.0.lock().unwrap();
@@ -215,15 +229,18 @@ fn without_a_handle_an_append_is_refused_and_done_when_there_is_one() {
     let (mut writer, _) = open(&engine, Some(&state));
     let none_left = Fault::next(Operation::Open, Failure::NoHandles).on_path(".seg");
     disk.inject(Fault { lasting: Lasting::Always, ..none_left });
+
     let (batch, stamp) = entry(61);
     for _ in 0..2 {
         let refused = writer.append(&batch, stamp).unwrap_err();
         assert!(matches!(refused, AppendError::OutOfHandles(_)), "{refused}");
     }
+
     disk.clear_faults();
     // The same when the next segment is created.
     let none_left = Fault::next(Operation::Create, Failure::NoHandles).on_path(".seg");
     disk.inject(Fault { lasting: Lasting::Always, ..none_left });
+
     let mut refused = 0;
     for index in 61..=120 {
         let (batch, stamp) = entry(index);
@@ -233,6 +250,7 @@ fn without_a_handle_an_append_is_refused_and_done_when_there_is_one() {
             writer.append(&batch, stamp).unwrap();
         }
     }
+
     assert_eq!((refused, writer.is_fenced()), (1, false));
     assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 120);
 }
@@ -247,6 +265,7 @@ fn without_a_handle_a_sync_of_the_directory_is_put_off_and_fences_nothing() {
     };
     let (disk, _engine, mut writer) = replica_with(1, 1..=3);
     disk.inject(none_left());
+
     let put_off = writer.sync_target().run().unwrap_err();
     assert!(put_off.to_string().starts_with("E0134"), "{put_off}");
     assert_eq!((writer.is_fenced(), writer.reader().durable_end()), (false, Offset(0)));
@@ -254,19 +273,23 @@ fn without_a_handle_a_sync_of_the_directory_is_put_off_and_fences_nothing() {
     append(&mut writer, 4..=5);
     writer.sync_target().run().unwrap();
     assert_eq!(writer.reader().durable_end(), Offset(10));
+
     // Embedded: a durable append, the end of a segment, and a purge.
     let (disk, log) = empty_embedded(1);
     disk.inject(none_left());
+
     let put_off = log.append_durable(&batch(1, 1, 2_000), NOW).unwrap_err();
     assert!(matches!(put_off, EmbeddedError::Sync(SyncError::NotYet { .. })), "{put_off}");
     disk.clear_faults();
     log.append(&batch(2, 1, 1_000), NOW).unwrap();
     disk.inject(none_left());
+
     let refused = log.append_durable(&batch(3, 1, 3_000), NOW).unwrap_err();
     assert!(matches!(refused, EmbeddedError::Append(AppendError::OutOfHandles(_))), "{refused}");
     disk.clear_faults();
     assert_eq!(log.append_durable(&batch(3, 1, 3_000), NOW).unwrap().base_offset, Offset(2));
     disk.inject(none_left());
+
     let refused = log.trim(Offset(3)).unwrap_err();
     assert!(matches!(refused, EmbeddedError::Log(LogError::OutOfHandles(_))), "{refused}");
     disk.clear_faults();
@@ -274,6 +297,7 @@ fn without_a_handle_a_sync_of_the_directory_is_put_off_and_fences_nothing() {
     log.trim(Offset(3)).unwrap();
     drop(log);
     disk.crash(Crash::LoseUnsynced);
+
     let (log, recovery) = shared(&disk);
     assert_eq!((log.reader().start(), log.reader().end(), recovery.damage), (Offset(3), Offset(3), vec![]));
 }

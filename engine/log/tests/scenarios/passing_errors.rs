@@ -13,10 +13,12 @@ use crate::world::{CONFIG, LOG, append, engine, log_files, make_checkpoint, segm
 fn read_errors_at_the_checkpointed_end_change_no_later_frame() {
     for errors in 1..=3 {
         let (disk, state) = crashed(3, 8);
-        let (before, path) = (log_files(&disk), segment_path(0));
+        let before = log_files(&disk);
+        let path = segment_path(0);
         let rehearsal = disk.fork();
         rehearsal.note_calls();
         drop(reopen(&rehearsal, &state));
+
         let is_read = |call: &Call| call.operation == Operation::Read && call.path == path;
         let is_last_byte = |call: Call| call.position.get() + 1 == state.active_position.get();
         let reads_before = rehearsal.calls().into_iter().filter(is_read).position(is_last_byte).unwrap();
@@ -52,6 +54,7 @@ fn a_segment_that_was_left_unread_is_sealed_where_the_next_one_begins() {
         for file in &files {
             verify_segment(&log.engine, &segment_path(file.base.get()), file).unwrap();
         }
+
         let (offsets, errors) = read_around(&log.writer.reader());
         assert_eq!((offsets.len(), errors.len()), (usize::try_from(2 * restored).unwrap(), 0));
     }
@@ -66,6 +69,7 @@ fn a_segment_with_a_pinned_frame_is_not_left_unread() {
     let mut reference = FieldWriter::new();
     let frame_bytes = 100_u32;
     reference.put(&LOG).put(&state.active_base).put(&state.active_position.get()).put(&frame_bytes);
+
     let place: BatchPlace = FieldReader::new(reference.as_slice()).get("place").unwrap();
     let engine = engine(&disk);
     let _pin = engine.pin_frames(&[place]);

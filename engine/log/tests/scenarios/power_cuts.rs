@@ -35,7 +35,9 @@ fn crash_of(seed: u64) -> Crash {
 /// Runs an embedded log until the machine stops. Returns the acknowledged log start, the number of
 /// acknowledged records, and the appended batches.
 fn embedded_workload(disk: &SimDisk, rng: &mut Rng) -> (u64, u64, Vec<u64>) {
-    let (mut start, mut durable, mut sent) = (0, 0, Vec::new());
+    let mut start = 0;
+    let mut durable = 0;
+    let mut sent = Vec::new();
     let Some(log) = try_shared(disk) else { return (start, durable, sent) };
     for number in 0..25 {
         let records = u32::try_from(rng.below(3) + 1).unwrap();
@@ -54,6 +56,7 @@ fn embedded_workload(disk: &SimDisk, rng: &mut Rng) -> (u64, u64, Vec<u64>) {
                 Ok(Some(durable))
             }),
         };
+
         if let Ok(end) = done {
             durable = end.unwrap_or(durable);
             if u64::try_from(sent.len()).unwrap()
@@ -80,23 +83,28 @@ fn an_embedded_log_keeps_what_it_acknowledged_through_any_crash() {
         let disk = formatted(seed);
         let mut rng = Rng(seed);
         disk.stop_at(disk.changes() + 6 + rng.below(150));
+
         let (start, durable, sent) = embedded_workload(&disk, &mut rng);
         disk.crash(crash_of(seed));
         images.insert(disk.fingerprint());
+
         let (log, recovery) = shared(&disk);
         assert_eq!(recovery.damage, [], "seed {seed}");
         let reader = log.reader();
         assert!(reader.end().get() >= durable, "seed {seed}: {} of {durable}", reader.end());
         assert!(reader.start().get() >= start, "seed {seed}");
+
         for (base, bytes) in read_all(&reader, reader.start()).unwrap() {
             let Some(number) = sent.get(usize::try_from(base.get()).unwrap()) else { continue };
             let text = String::from_utf8_lossy(&bytes).into_owned();
             assert!(text.contains(&format!("{number}.0.")), "seed {seed}: batch {number} at {base}");
         }
+
         let shown = reader.end();
         let files = log_files(&disk);
         drop((log, reader));
         disk.crash(Crash::PowerCut { seed: seed + 7 });
+
         let (log, recovery) = shared(&disk);
         assert!(recovery.is_clean(), "seed {seed}: {recovery:?}");
         assert_eq!(log.reader().end(), shown, "seed {seed}: records shown as durable must be durable");
@@ -116,6 +124,7 @@ fn a_log_under_consensus_ends_in_the_same_bytes_after_any_crash() {
         append(&mut writer, 1..=40);
         log_files(&disk)
     };
+
     for seed in 0..sized(90, 900) {
         let disk = formatted(seed);
         let mut rng = Rng(seed);
@@ -129,6 +138,7 @@ fn a_log_under_consensus_ends_in_the_same_bytes_after_any_crash() {
                 continue;
             };
             assert_eq!(recovery.damage, [], "seed {seed}, round {round}");
+
             for index in applied.0 + 1..=40 {
                 let (batch, stamp) = crate::world::entry(index);
                 if writer.append(&batch, stamp).is_err() {
@@ -142,6 +152,7 @@ fn a_log_under_consensus_ends_in_the_same_bytes_after_any_crash() {
                     }
                 }
             }
+
             drop(writer);
             disk.crash(crash_of(seed + round));
             images.insert(disk.fingerprint());
@@ -149,6 +160,7 @@ fn a_log_under_consensus_ends_in_the_same_bytes_after_any_crash() {
                 applied = (loaded.newest.applied.index.get(), Some(loaded.newest.logs[0].state.clone()));
             }
         }
+
         let last = engine(&disk);
         let (mut writer, recovery) = open(&last, applied.1.as_ref());
         assert_eq!(recovery.damage, [], "seed {seed}");

@@ -60,11 +60,13 @@ fn a_quarantined_file_has_the_current_date_not_that_of_the_start() {
     const DAYS_40_MS: u64 = 40 * 24 * 3_600_000;
     let (disk, state) = crashed(3, 8);
     disk.flip_bit(&segment_path(0), Position(state.active_position.get() + 400), 1).unwrap();
+
     let clock = Arc::new(Stands::default());
     let lent: Arc<dyn Clock> = clock.clone();
     let options = Options { clock: Some(lent), ..options() };
     let engine = Engine::open(disk.storage(), data(), options).unwrap();
     clock.0.store(1_000 + DAYS_40_MS, Ordering::Relaxed);
+
     let (_writer, recovery) = open(&engine, Some(&state));
     let name = recovery.quarantined[0].piece.to_string_lossy().into_owned();
     assert!(name.contains(&format!("-{:014}-", 1_000 + DAYS_40_MS)), "{name}");
@@ -85,6 +87,7 @@ fn the_report_beside_the_data_tells_what_happened() {
     let (disk, state) = crashed(3, 60);
     let broken = state.active_position.get() + 400;
     disk.flip_bit(&segment_path(0), Position(broken), 1).unwrap();
+
     let engine = timed(&disk);
     let (mut writer, recovery) = open(&engine, Some(&state));
     append(&mut writer, 4..=60);
@@ -96,6 +99,7 @@ fn the_report_beside_the_data_tells_what_happened() {
     let kinds: Vec<_> = lines.iter().map(|line| line["kind"].as_str().unwrap()).collect();
     assert_eq!(kinds, ["directory", "log", "summary"]);
     assert_eq!(lines[0]["boot_epoch"], 2);
+
     let finding = &lines[1]["findings"][0];
     assert_eq!(finding["row"], "broken_above");
     assert_eq!(finding["path"], segment_path(0).to_str().unwrap());
@@ -103,6 +107,7 @@ fn the_report_beside_the_data_tells_what_happened() {
     assert!(lines[1]["took_us"]["walk"].as_u64().unwrap() > 0);
     assert_eq!(lines[2]["replayed_frames"], recovery.kept_frames);
     assert_eq!(lines[2]["logs_unclean"], 1);
+
     for quarantined in lines[1]["quarantined"].as_array().unwrap() {
         let piece = PathBuf::from(quarantined["piece"].as_str().unwrap());
         let bytes = u64::try_from(read_file(&disk, &piece).len()).unwrap();
@@ -121,6 +126,7 @@ fn the_newest_reports_are_kept() {
         engine.keep_report().unwrap();
         drop(engine);
     }
+
     let reports = disk.files().into_iter().filter(|path| path.starts_with(data().join("recovery")));
     let expected: Vec<_> = (5..=starts).map(report_of_start).collect();
     assert_eq!(reports.collect::<Vec<_>>(), expected);
@@ -146,6 +152,7 @@ fn recovery_of_a_full_disk_succeeds() {
     disk.crash(Crash::ProcessOnly);
     disk.flip_bit(&segment_path(0), Position(state.active_position.get() + 400), 1).unwrap();
     disk.set_free_bytes(0);
+
     let engine = Engine::open(disk.storage(), data(), with_reserve).unwrap();
     let (mut writer, recovery) = open(&engine, Some(&state));
     assert!(recovery.quarantined_bytes > 0);
@@ -191,6 +198,7 @@ impl Accident {
             }
         };
         let open = |path: &Path| disk.storage().open(path, OpenMode::ReadWrite).unwrap();
+
         match self {
             Self::Flip { file, at, bit } => {
                 let Some(path) = path(*file) else { return };
@@ -245,7 +253,8 @@ fn piece_bytes(disk: &SimDisk) -> u64 {
 
 /// Opens the log, reads everything and compares the byte counts. Returns whether the log opened.
 fn nothing_is_unaccounted_for(disk: &SimDisk, embedded: bool, state: &LogState) -> bool {
-    let (before, quarantined_before) = (log_bytes(disk), piece_bytes(disk));
+    let before = log_bytes(disk);
+    let quarantined_before = piece_bytes(disk);
     let (opened, report) = if embedded {
         let engine = embedded_engine(disk);
         let opened = engine.open_log(LOG, CONFIG).map(|(log, _)| read_around(&log.reader()));
@@ -256,10 +265,12 @@ fn nothing_is_unaccounted_for(disk: &SimDisk, embedded: bool, state: &LogState) 
             engine.open_log(LOG, CONFIG, Some(state)).map(|(writer, _)| read_around(&writer.reader()));
         (opened.is_ok(), engine.report())
     };
+
     let sum =
         |field: fn(&tidelog_engine::log::LogRecovery) -> u64| report.logs.iter().map(field).sum::<u64>();
     let zeros = report.counts.zero_bytes;
-    let (sealed, quarantined) = (sum(|log| log.sealed_bytes), sum(|log| log.quarantined_bytes));
+    let sealed = sum(|log| log.sealed_bytes);
+    let quarantined = sum(|log| log.quarantined_bytes);
     assert_eq!(before + sealed, log_bytes(disk) + zeros + quarantined, "{report:?}");
     assert_eq!(piece_bytes(disk) - quarantined_before, quarantined, "{report:?}");
     opened
@@ -338,6 +349,7 @@ fn a_log_that_was_emptied_opens_clean() {
     for _ in 0..3 {
         log.trim(Offset(120)).unwrap();
     }
+
     drop(log);
     disk.crash(Crash::LoseUnsynced);
     let (log, recovery) = shared(&disk);

@@ -38,6 +38,7 @@ fn replay_compares_valid_frames_and_writes_only_what_is_missing() {
     assert_eq!(recovery.kept_frames, 30);
     assert_eq!(writer.reader().end(), state.end, "not applied again yet");
     assert_eq!(writer.replay_pending(), 30);
+
     append(&mut writer, 31..=60);
     assert_eq!(writer.replay_pending(), 0);
     append(&mut writer, 61..=70);
@@ -73,12 +74,14 @@ fn the_directory_of_a_new_log_is_synced_before_its_checkpoint_and_not_by_its_fir
         disk.note_calls();
         append(&mut writer, 1..=3);
         assert!(disk.calls().iter().all(|call| call.operation != Operation::SyncDir));
+
         if is_killed {
             disk.crash(Crash::ProcessOnly);
             running = engine(&disk);
             (writer, _) = open(&running, None);
             append(&mut writer, 1..=3);
         }
+
         let state = make_checkpoint(&running, 3, &writer);
         disk.crash(Crash::LoseUnsynced);
         let (writer, recovery) = open(&engine(&disk), Some(&state));
@@ -94,6 +97,7 @@ fn frames_that_differ_from_the_entries_are_quarantined() {
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
     append(&mut writer, 6..=6);
+
     let (_, stamp) = entry(7);
     writer.append(&batch(99, 3, 10), stamp).unwrap();
     assert_eq!(writer.replay_pending(), 0);
@@ -110,6 +114,7 @@ fn broken_bytes_above_the_checkpoint_are_cut_with_a_copy() {
     let (disk, state) = crashed(3, 8, Crash::ProcessOnly);
     let broken = Position(state.active_position.get() + 400);
     disk.flip_bit(&segment_path(0), broken, 1).unwrap();
+
     let engine = engine(&disk);
     let (mut writer, recovery) = open(&engine, Some(&state));
     assert_eq!(recovery.kept_frames, 1);
@@ -132,6 +137,7 @@ fn damage_below_the_checkpoint_costs_exactly_its_batch() {
     let engine = engine(&disk);
     let (mut writer, recovery) = open(&engine, Some(&state));
     assert!(recovery.is_clean(), "nothing below the checkpoint is read at start");
+
     let reader = writer.reader();
     let damaged = |at| match reader.read(at, 1_000) {
         Err(ReadError::Damaged { range, .. }) => range,
@@ -139,6 +145,7 @@ fn damage_below_the_checkpoint_costs_exactly_its_batch() {
     };
     assert_eq!(damaged(Offset(1)), Offset(0)..Offset(2));
     assert_eq!(read_all(&reader, Offset(2)).unwrap().len(), 59);
+
     append(&mut writer, 61..=70);
     assert_eq!(read_all(&reader, Offset(2)).unwrap().len(), 69, "the log stays open");
     assert_eq!(writer.damage(), [Offset(0)..Offset(2)]);
@@ -150,6 +157,7 @@ fn a_broken_frame_header_costs_exactly_its_batch() {
     let (disk, state) = crashed(60, 60, Crash::ProcessOnly);
     let frame = 48 + u64::try_from(entry(1).0.bytes().len()).unwrap();
     disk.flip_bit(&segment_path(0), Position(80 + frame * 2 + 5), 4).unwrap();
+
     let engine = engine(&disk);
     let (writer, _) = open(&engine, Some(&state));
     match writer.reader().read(Offset(4), 1_000) {
@@ -166,10 +174,12 @@ fn a_missing_footer_below_the_checkpoint_is_sealed_again() {
     let before = log_files(&disk);
     let len = u64::try_from(before[0].1.0.len()).unwrap();
     disk.flip_bit(&before[0].0, Position(len - 10), 0).unwrap();
+
     let engine = engine(&disk);
     let (writer, recovery) = open(&engine, Some(&state));
     assert!(recovery.is_clean(), "nothing below the checkpoint is read at start");
     assert_eq!(writer.reader().read(Offset(0), 10).unwrap().batches.len(), 1);
+
     let recovery = found_late(&engine);
     assert!(
         recovery
@@ -188,9 +198,11 @@ fn a_missing_segment_costs_its_range() {
     let (disk, state) = crashed(60, 60, Crash::ProcessOnly);
     let files = log_files(&disk);
     disk.storage().remove(&files[1].0).unwrap();
+
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
     writer.reader().inspect_all().unwrap();
+
     let recovery = found_late(&engine);
     let [range] = recovery.damage.as_slice() else { panic!("{:?}", recovery.damage) };
     assert_eq!(writer.damage(), recovery.damage);
@@ -209,6 +221,7 @@ fn an_active_segment_shorter_than_the_checkpoint_is_damage() {
     let storage = disk.storage();
     let file = storage.open(&segment_path(0), OpenMode::ReadWrite).unwrap();
     file.truncate(state.active_position.get() - 10).unwrap();
+
     let engine = engine(&disk);
     let (mut writer, recovery) = open(&engine, Some(&state));
     assert_eq!(recovery.damage, [Offset(8)..Offset(10)]);
@@ -225,9 +238,11 @@ fn files_that_do_not_belong_here_are_quarantined() {
     let storage = disk.storage();
     let stray = segment_path(0).with_file_name("notes.txt");
     storage.open(&stray, OpenMode::CreateNew).unwrap();
+
     let misplaced = segment_path(500);
     let copy = storage.open(&misplaced, OpenMode::CreateNew).unwrap();
     copy.write_at(Position(0), &[&log_files(&disk)[0].1.0]).unwrap();
+
     let engine = engine(&disk);
     let (writer, recovery) = open(&engine, Some(&state));
     let misplaced = recovery.findings.iter().filter(|one| one.verdict == RecoveryAction::Quarantine).count();
@@ -244,6 +259,7 @@ fn what_recovery_keeps_survives_a_power_cut_after_the_next_checkpoint() {
         let second = engine(&disk);
         let (mut writer, _) = open(&second, Some(&state));
         append(&mut writer, 6..=30);
+
         let state = make_checkpoint(&second, 30, &writer);
         disk.crash(Crash::PowerCut { seed });
         let third = engine(&disk);
@@ -308,6 +324,7 @@ fn a_newer_format_refuses_the_log_and_is_not_cut() {
     let at = usize::try_from(state.active_position.get()).unwrap();
     let mut frame = log_files(&disk)[0].1.0[at..at + 48 + 21].to_vec();
     frame[44] = 2;
+
     let covered = [&frame[4..48], &state.active_position.get().to_le_bytes(), &frame[48..]].concat();
     frame[..4].copy_from_slice(&crc32c::crc32c(&covered).to_le_bytes());
     overwrite(&disk, &segment_path(0), state.active_position.get(), &frame);
@@ -325,6 +342,7 @@ fn a_broken_header_below_the_checkpoint_costs_nothing() {
     for (path, _) in log_files(&disk) {
         disk.flip_bit(&path, Position(20), 1).unwrap();
     }
+
     let engine = engine(&disk);
     let (writer, _) = open(&engine, Some(&state));
     assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 60);
@@ -340,6 +358,7 @@ fn a_broken_header_above_the_checkpoint_is_cut_with_all_behind_it() {
     let (disk, state) = crashed(3, 60, Crash::ProcessOnly);
     let second = log_files(&disk)[1].0.clone();
     disk.flip_bit(&second, Position(20), 1).unwrap();
+
     let engine = engine(&disk);
     let (mut writer, recovery) = open(&engine, Some(&state));
     let seen = |seen| recovery.findings.iter().filter(|one| one.seen == seen).count();
@@ -358,6 +377,7 @@ fn skipping_the_sync_of_the_recovered_tail_loses_what_a_checkpoint_vouched_for()
     let (disk, state) = crashed(5, 30, Crash::ProcessOnly);
     let careless = engine(&disk);
     play(Some(Defect::SkipKeptDataSync));
+
     let (mut writer, _) = open(&careless, Some(&state));
     play(None);
     append(&mut writer, 6..=30);
@@ -376,6 +396,7 @@ fn what_a_lost_checkpoint_said_of_a_log_its_files_say_too() {
         let (disk, before, mut writer) = replica_with(1, 1..at);
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         assert_eq!(builder.push(TimestampMs(0), None, Some(b"once"), &[]), Ok(Pushed::Taken));
+
         let once = builder.build(Some(Claim { id: ProducerId(9), epoch: 0, first_sequence: 4 })).unwrap();
         let appended = writer.append(&once, entry(at).1).unwrap();
         let state = writer.state();
@@ -388,6 +409,7 @@ fn what_a_lost_checkpoint_said_of_a_log_its_files_say_too() {
         let known = engine.log_as_of(LOG, CONFIG, RaftIndex(at), 1_000_000).unwrap();
         assert_eq!(LogState { epochs: state.epochs.clone(), ..known.state.clone() }, state, "entry {at}");
         assert_eq!(known.state.epochs.last().unwrap().0, LeaderEpoch(5));
+
         let again = known.producers.check(&ProducerStamp::of(&once).unwrap());
         let SequenceCheck::Duplicate(first) = again else { panic!("{again:?}") };
         assert_eq!((first.base_offset, first.chain), (appended.base_offset, appended.chain));
@@ -409,6 +431,7 @@ fn a_lost_segment_file_makes_no_record_old() {
             .map(|(path, _)| parse_file_name(path.file_name().unwrap().to_str().unwrap()).unwrap())
             .collect();
         disk.storage().remove(&log_files(&disk)[lost].0).unwrap();
+
         let engine = engine(&disk);
         let (writer, _) = open(&engine, Some(&state));
         let reader = writer.reader();
@@ -416,6 +439,7 @@ fn a_lost_segment_file_makes_no_record_old() {
         for limit in [Limit::Records(1_000), Limit::Bytes(1 << 40), Limit::AppendedSince(TimestampMs(0))] {
             assert_eq!(first_kept(limit), None, "file {lost} is lost, {limit:?}");
         }
+
         // The first record of the lost file is just young enough.
         let (_, stamp) = entry(bases[lost].get() / 2 + 1);
         let kept = first_kept(Limit::AppendedSince(stamp.append_time)).unwrap_or_default();

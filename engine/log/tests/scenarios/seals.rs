@@ -42,6 +42,7 @@ fn left_of(sealed: &[u8]) -> Vec<Vec<u8>> {
         zeros_ahead.resize(sealed.len() + 700, 0);
         all.extend([short, zeros_up_to_size, zeros_ahead]);
     }
+
     let mut second_half_only = sealed.to_vec();
     let middle = frames + (sealed.len() - frames) / 2;
     second_half_only[frames..middle].fill(0);
@@ -91,6 +92,7 @@ fn embedded(config: LogConfig, sizes: &[usize], idle_at: usize) -> (SimDisk, Vec
             break;
         }
     }
+
     drop(log);
     let sealed = read_file(&disk, &segment_path(0));
     (disk, sent, sealed)
@@ -121,6 +123,7 @@ proptest! {
             put(&disk, &segment_path(0), &left);
             sealed_again_by_recovery(&disk, config, Some(&state), &sealed);
         }
+
         let (disk, _, sealed) = embedded(config, &[40, 90, 10], marked);
         for left in left_of(&sealed) {
             let disk = disk.fork();
@@ -190,10 +193,12 @@ fn a_segment_that_fills_up_over(harm: impl Fn(&SimDisk), mend: impl Fn(&SimDisk)
     let state = make_checkpoint(&first, 3, &writer);
     drop((writer, first));
     harm(&disk);
+
     let again = engine(&disk);
     let (mut writer, _) = open(&again, Some(&state));
     assert!(read_all(&writer.reader(), Offset(0)).is_err());
     append(&mut writer, 4..=40);
+
     let state = make_checkpoint(&again, 40, &writer);
     drop((writer, again));
     mend(&disk);
@@ -247,15 +252,18 @@ fn a_segment_that_was_left_without_a_footer_is_sealed_when_a_snapshot_wants_it()
     let (disk, first, writer) = replica_with(1, 1..=3);
     let state = make_checkpoint(&first, 3, &writer);
     drop((writer, first));
+
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
     let name = segment_path(0).to_string_lossy().into_owned();
     let fault = Fault::next(Operation::Read, Failure::Io).on_path(&name);
     disk.inject(Fault { lasting: Lasting::Always, ..fault });
     append(&mut writer, 4..=40);
+
     let state = make_checkpoint(&engine, 40, &writer);
     assert!(engine.segment_files(LOG, &state).is_err(), "not while it is unreadable");
     disk.clear_faults();
+
     let files = engine.segment_files(LOG, &state).unwrap();
     for file in &files {
         verify_segment(&engine, &engine.segment_path(LOG, file.base), file).unwrap();

@@ -53,12 +53,14 @@ fn a_log_moves_by_copying_its_files() {
         let staged = staging().join(tidelog_engine::segment::file_name(file.base));
         verify_segment(&target, &staged, file).unwrap();
     }
+
     adopt(&target, &manifest);
     let (mut copy, recovery) = open(&target, Some(&state));
     assert!(recovery.is_clean(), "{recovery:?}");
     assert_eq!(read_all(&copy.reader(), Offset(0)).unwrap().len(), 50);
     append(&mut copy, 51..=70);
     assert_eq!(log_files(&target_disk), log_files(&source_disk));
+
     make_checkpoint(&target, 70, &copy);
     drop((pin, copy));
     target_disk.crash(Crash::LoseUnsynced);
@@ -91,6 +93,7 @@ fn a_damaged_log_is_not_served() {
     let (path, whole) = log_files(&disk).remove(0);
     // Index and footer can be computed from the frames, so they are rewritten first.
     disk.flip_bit(&path, Position(u64::try_from(whole.0.len()).unwrap() - 3), 0).unwrap();
+
     let files = engine.segment_files(LOG, &state).unwrap();
     verify_segment(&engine, &path, &files[0]).unwrap();
     assert_eq!(log_files(&disk)[0], (path.clone(), whole));
@@ -113,6 +116,7 @@ fn a_replaced_file_is_quarantined_unless_the_snapshot_contains_its_bytes() {
         let quarantined = disk.files().into_iter().filter(|path| path.starts_with(data().join("quarantine")));
         quarantined.filter(|path| path.extension().is_some_and(|it| it == "piece")).collect()
     };
+
     // The replica fell behind, or has its own history, or has a damaged file.
     for (entries, harm) in [(3, None), (60, None), (3, Some(Position(150)))] {
         let (disk, replica, own) = replica_with(2, 1..=entries);
@@ -121,10 +125,12 @@ fn a_replaced_file_is_quarantined_unless_the_snapshot_contains_its_bytes() {
         if let Some(at) = harm {
             disk.flip_bit(&segment_path(0), at, 1).unwrap();
         }
+
         let before = read_file(&disk, &segment_path(0));
         fetch(&source, &disk, &manifest);
         adopt(&replica, &manifest);
         disk.crash(Crash::LoseUnsynced);
+
         let kept = pieces(&disk);
         let kept = kept.iter().any(|piece| read_file(&disk, piece) == before);
         assert_ne!(read_file(&disk, &segment_path(0)), before, "replaced");
@@ -150,6 +156,7 @@ fn files_that_an_installation_puts_in_place_stay_when_another_group_checkpoints(
     fetch(&source, &disk, &manifest);
     adopt(&target, &manifest);
     target.write_checkpoint(&of_another).unwrap();
+
     let (copy, _) = open(&target, Some(&state));
     assert_eq!(read_all(&copy.reader(), Offset(0)).unwrap().len(), 50);
 }

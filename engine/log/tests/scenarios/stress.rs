@@ -41,7 +41,8 @@ fn wait_for(reader: &LogReader, offset: Offset) {
 
 /// Reads the log up to `enough`, beginning at its current start.
 fn follow(reader: &LogReader, enough: u64) -> BTreeMap<Offset, bytes::Bytes> {
-    let (mut read, mut at) = (BTreeMap::new(), Offset::ZERO);
+    let mut read = BTreeMap::new();
+    let mut at = Offset::ZERO;
     while at.get() < enough {
         match reader.read(at, 2_000) {
             Ok(found) if found.batches.is_empty() => wait_for(reader, at),
@@ -103,6 +104,7 @@ fn make_and_remove(engine: &Arc<Engine>, done: &AtomicBool) {
         for number in 0..4 {
             log.append(&batch(number, 1, 40), NOW).unwrap();
         }
+
         log.sync().unwrap();
         let reader = log.reader();
         thread::scope(|scope| {
@@ -116,6 +118,7 @@ fn make_and_remove(engine: &Arc<Engine>, done: &AtomicBool) {
                     }
                 }
             });
+
             drop(log);
             engine.remove_log(id).unwrap();
             let told = reading.join().unwrap();
@@ -150,7 +153,8 @@ fn eight_writers_readers_trims_and_removals_on_real_files() {
     let data = dir.path().join("data");
     let engine = open(&data);
     let (log, _) = engine.open_log(LOG, TINY).unwrap();
-    let (sent, done) = (Mutex::new(BTreeMap::new()), AtomicBool::new(false));
+    let sent = Mutex::new(BTreeMap::new());
+    let done = AtomicBool::new(false);
     let enough = WRITERS * BATCHES;
     let read = thread::scope(|scope| {
         let readers: Vec<_> = (0..3)
@@ -159,28 +163,34 @@ fn eight_writers_readers_trims_and_removals_on_real_files() {
                 scope.spawn(move || follow(&reader, enough))
             })
             .collect();
+
         let trimmer = scope.spawn(|| trim_behind(&log, enough));
         let checker = scope.spawn(|| check_chains(&log.reader(), &sent, &done));
         let maker = scope.spawn(|| make_and_remove(&engine, &done));
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                let (log, sent) = (&log, &sent);
+                let log = &log;
+                let sent = &sent;
                 scope.spawn(move || append_all(log, writer, sent))
             })
             .collect();
+
         for writer in writers {
             writer.join().unwrap();
         }
+
         done.store(true, Ordering::SeqCst);
         checker.join().unwrap();
         maker.join().unwrap();
         trimmer.join().unwrap();
         readers.into_iter().map(|reader| reader.join().unwrap()).collect::<Vec<_>>()
     });
+
     let sent = sent.into_inner().unwrap();
     for (base, body) in read.iter().flatten() {
         assert_eq!(sent.get(base).map(|(_, sent)| sent), Some(body));
     }
+
     assert!(engine.open_files() <= 8);
     assert_eq!(log.reader().damage(), []);
     log.idle().unwrap();

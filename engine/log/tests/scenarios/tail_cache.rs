@@ -110,6 +110,7 @@ fn all_logs_share_the_limit_and_none_gets_the_batches_of_another() {
         assert_eq!(cached, reader.read(Offset::ZERO, ALL).unwrap());
         cached_bytes += cached.batches.iter().map(|batch| batch.len()).sum::<usize>();
     }
+
     assert!((CACHE_BYTES / 2..=CACHE_BYTES).contains(&cached_bytes), "{cached_bytes}");
     assert_eq!(readers[0].read_cached(Offset::ZERO, ALL), None, "the oldest batches leave first");
 }

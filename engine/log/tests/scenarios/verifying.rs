@@ -14,12 +14,15 @@ use crate::world::{
 
 /// Verifies the log in small pieces. Returns the bad ranges and the number of pieces.
 fn verify(reader: &LogReader, bytes_max: u64) -> (Vec<BadRange>, usize) {
-    let (mut next, mut bad, mut pieces) = (Offset(0), Vec::new(), 0);
+    let mut next = Offset(0);
+    let mut bad = Vec::new();
+    let mut pieces = 0;
     while next < reader.end() {
         let piece = reader.verify(next, bytes_max).unwrap();
         assert!(piece.next > next, "it must make progress after {next}");
         bad.extend(piece.bad);
-        (next, pieces) = (piece.next, pieces + 1);
+        next = piece.next;
+        pieces = pieces + 1;
     }
     (bad, pieces)
 }
@@ -71,6 +74,7 @@ fn damage_before_the_log_start_is_known_until_its_segment_is_removed() {
     assert_eq!((writer.damage(), writer.file_damage()), (Vec::new(), damaged.clone()));
     let state = make_checkpoint(&engine, 120, &writer);
     drop(writer);
+
     let (mut writer, _) = open(&engine, Some(&state));
     writer.restore_damage(&damaged);
     assert_eq!(writer.file_damage(), damaged, "as after a restart");
@@ -127,12 +131,14 @@ fn an_unreadable_footer_is_written_again_if_all_frames_are_readable() {
         let (mut writer, _) = engine.open_log(LOG, config, None).unwrap();
         append(&mut writer, 1..=2 * entries);
         make_checkpoint(&engine, 2 * entries, &writer);
+
         let whole = read_file(&disk, &segment_path(0));
         // The footer has the position of the index at its byte 48.
         let frames_end = u64::from_le_bytes(whole[whole.len() - 16..][..8].try_into().unwrap());
         let last = u64::try_from(whole.len()).unwrap() - 1;
         (frames_end <= last - last % 4_096).then_some((disk, engine, writer, whole, last))
     };
+
     let (disk, _engine, writer, whole, last) = (21..400).find_map(ends_with_block_of_seal).unwrap();
     disk.spoil(&segment_path(0), last..last + 1).unwrap();
     assert_eq!(verify(&writer.reader(), 1 << 20).0, []);
@@ -151,6 +157,7 @@ fn a_header_that_follows_from_the_frames_is_written_again() {
             positions.clone().for_each(|position| disk.flip_bit(path, Position(position), 1).unwrap());
         }
     };
+
     for positions in [25..26, 0..80] {
         damage_all(positions.clone());
         assert_eq!(verify(&writer.reader(), 500).0, []);
@@ -172,12 +179,14 @@ fn a_scrub_reads_the_disk_and_not_the_page_cache() {
             let fault = Fault::next(Operation::Write, Failure::Lost).on_path(&format!("/{lost:020}.seg"));
             disk.inject(Fault { lasting: Lasting::Always, ..fault });
         }
+
         let engine = engine(&disk);
         let (mut writer, _) = open(&engine, None);
         append(&mut writer, 1..=60);
         make_checkpoint(&engine, 60, &writer);
         (engine, writer)
     };
+
     let segments = written(None).1.reader().segment_files();
     assert!(segments.len() > 3 && segments.iter().all(|segment| segment.bytes > 0), "{segments:?}");
     let (_engine, writer) = written(Some(segments[1].base));
@@ -186,7 +195,8 @@ fn a_scrub_reads_the_disk_and_not_the_page_cache() {
 
     let mut next = Offset(0);
     while next < reader.end() {
-        let (piece, end) = (reader.scrub(next, 500).unwrap(), reader.segment_end(next));
+        let piece = reader.scrub(next, 500).unwrap();
+        let end = reader.segment_end(next);
         assert!(piece.next > next && piece.next <= end, "it stays within the segment, which ends at {end}");
         next = piece.next;
     }
@@ -212,12 +222,14 @@ fn damaged_checkpoints_are_found_while_the_node_runs() {
         append(&mut writer, index..=index);
         make_checkpoint(&engine, index, &writer);
     }
+
     let whole = engine.verify_checkpoints(GROUP).unwrap();
     assert!(whole.bytes > 0 && whole.bad.is_empty(), "{whole:?}");
     let files = disk.files();
     let kept: Vec<_> =
         files.iter().filter(|path| path.extension().is_some_and(|end| end == "ckpt")).collect();
     assert_eq!(kept.len(), 2);
+
     disk.flip_bit(kept[0], Position(40), 1).unwrap();
     let found = engine.verify_checkpoints(GROUP).unwrap();
     assert_eq!(found.bad.iter().map(|(path, _)| path).collect::<Vec<_>>(), [kept[0]]);

@@ -146,6 +146,7 @@ pub(crate) fn read_all(reader: &LogReader, from: Offset) -> Result<Vec<(Offset, 
             assert_eq!(read.next, reader.end());
             return Ok(all);
         }
+
         for bytes in read.batches {
             let batch = Batch::parse(bytes.clone(), BatchLimits::CAP).unwrap();
             let base = batch.base_offset().unwrap();

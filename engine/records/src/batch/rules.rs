@@ -30,6 +30,7 @@ pub(super) fn decrypted(header: &BatchHeader, body_bytes: usize) -> Result<(Batc
     if !header.is_encrypted() {
         return Ok((*header, body_bytes));
     }
+
     let plain_bytes =
         body_bytes.checked_sub(ENCRYPTION_BYTES).filter(|_| !header.is_control() && header.record_count > 0);
     let plain = BatchHeader { attributes: header.attributes & !ENCRYPTED, ..*header };
@@ -56,7 +57,9 @@ pub(super) fn in_transaction(
     let flipped = BatchHeader { attributes: header.attributes ^ TRANSACTIONAL, ..*header };
     let (count, codec, producer) = from_producer(&flipped, body_bytes)?;
     if producer.is_none() {
-        let (id, epoch, sequence) = (header.producer_id, header.producer_epoch, header.base_sequence);
+        let id = header.producer_id;
+        let epoch = header.producer_epoch;
+        let sequence = header.base_sequence;
         return Err(BatchError::Producer { id, epoch, sequence });
     }
     Ok((count, codec, producer))
@@ -74,6 +77,7 @@ fn check(header: &BatchHeader, body_bytes: usize, flags: u16) -> Result<(u32, Co
     if refused != 0 {
         return Err(BatchError::Attributes { bits: refused });
     }
+
     let count = usize::try_from(header.record_count).map_err(|_| bad_count(header))?;
     let fits = codec != Codec::None || count <= body_bytes / limits::RECORD_BYTES_MIN;
     let has_offsets = header.last_offset_delta >= 0 && header.record_count - 1 <= header.last_offset_delta;

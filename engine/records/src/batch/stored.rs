@@ -55,12 +55,14 @@ pub fn decrypt_with(
     if !open(readable.last_chunk()?, readable.get(PREFIX_BYTES..SALT_AT)?, text) {
         return None;
     }
+
     let header = BatchHeader {
         length: length_of(plain_bytes),
         crc: u32::from_be_bytes(*text.first_chunk()?),
         attributes: stored.attributes & !ENCRYPTED,
         ..stored
     };
+
     bytes.advance(BODY_AT - HEADER_BYTES);
     bytes.truncate(plain_bytes);
     *bytes.first_chunk_mut()? = header.encode();
@@ -113,6 +115,7 @@ impl StoredBatch {
         if plain.is_control() || plain.count == 0 || plain.header.is_encrypted() {
             return Self(plain.clone());
         }
+
         let total = plain.bytes.len() + ENCRYPTION_BYTES;
         let attributes = plain.header.attributes | ENCRYPTED;
         let header = BatchHeader { length: length_of(total), attributes, ..plain.header };
@@ -122,6 +125,7 @@ impl StoredBatch {
         bytes.put_slice(salt);
         bytes.put_u32(plain.header.crc);
         bytes.put_slice(plain.bytes.get(HEADER_BYTES..).unwrap_or_default());
+
         let (readable, text) = bytes.split_at_mut(CIPHERTEXT_AT);
         let tag = seal(readable.get(PREFIX_BYTES..SALT_AT).unwrap_or_default(), text);
         bytes.put_slice(&tag);

@@ -20,6 +20,7 @@ fn sample() -> Vec<u8> {
         base_sequence: 41,
         record_count: 1,
     };
+
     let mut bytes = header.encode().to_vec();
     bytes.extend_from_slice(&body);
     header.crc = crc32c::crc32c(&bytes[PREFIX_BYTES..]);
@@ -57,6 +58,7 @@ fn stamping_changes_twelve_bytes_and_neither_the_checksum_nor_the_chain() {
     assert_eq!(again.leader_epoch(), LeaderEpoch(3));
     assert_eq!(again.chain_input(), batch.chain_input());
     assert_eq!(again.header().crc, batch.header().crc);
+
     let (prefix, rest) = batch.stamped(Offset(5), LeaderEpoch(3));
     assert_eq!(prefix, again.bytes()[..PREFIX_BYTES]);
     assert_eq!(rest.as_ptr(), batch.bytes()[PREFIX_BYTES..].as_ptr(), "not copied");
@@ -95,6 +97,7 @@ fn a_reader_accepts_a_batch_without_records_and_a_node_does_not() {
     bytes[8..12].copy_from_slice(&49_i32.to_be_bytes());
     bytes[23..27].copy_from_slice(&9_i32.to_be_bytes());
     bytes[57..61].copy_from_slice(&0_i32.to_be_bytes());
+
     for attributes in [0, 1 << 4, 1 << 6, 1 << 4 | 1 << 5, Codec::Zstd.number()] {
         bytes[21..23].copy_from_slice(&attributes.to_be_bytes());
         let bytes = resealed(bytes.clone());
@@ -119,6 +122,7 @@ fn a_reader_refuses_what_no_log_contains() {
             |e| matches!(e, BatchError::Count { last_delta: -1, .. }),
         ),
     ];
+
     for (number, (change, expected)) in cases.into_iter().enumerate() {
         let mut bytes = sample();
         change(&mut bytes);
@@ -145,6 +149,7 @@ fn every_truncation_and_every_extra_byte_is_detected() {
     for len in 0..good.len() {
         assert!(matches!(parse(good[..len].to_vec()), Err(BatchError::Truncated { .. })), "{len} bytes");
     }
+
     let mut longer = good;
     longer.push(0);
     assert!(matches!(parse(longer), Err(BatchError::Trailing { .. })));
@@ -179,6 +184,7 @@ fn each_rule_has_its_own_error() {
             |e| matches!(e, BatchError::Producer { .. }),
         ),
     ];
+
     for (number, (change, expected)) in cases.into_iter().enumerate() {
         let mut bytes = sample();
         change(&mut bytes);
@@ -195,6 +201,7 @@ fn batches_back_to_back_are_read_one_by_one() {
         let batch = Batch::take_first(&mut two, BatchLimits::default()).unwrap().unwrap();
         assert_eq!(batch.bytes(), &one);
     }
+
     assert_eq!(Batch::take_first(&mut two, BatchLimits::default()), Ok(None));
     let mut cut = Bytes::copy_from_slice(&one[..one.len() - 1]);
     assert!(Batch::take_first(&mut cut, BatchLimits::default()).is_err());

@@ -25,6 +25,7 @@ fn an_enum_is_read_as_it_is_written() {
         (Shape::Other(Some(5)), vec![9, 1, 5, 0, 0, 0]),
         (Shape::Other(None), vec![9, 0]),
     ];
+
     for (value, expected) in cases {
         assert_eq!(bytes(&value), Some(expected.clone()));
         assert_eq!(Shape::from_bytes(&expected), Ok(value));

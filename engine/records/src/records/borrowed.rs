@@ -36,7 +36,8 @@ impl Records {
 
     /// The remaining records. Stop at the first error.
     pub fn borrowed(&self) -> impl Iterator<Item = Result<BorrowedRecord<'_>, RecordsError>> {
-        let (mut rest, mut delta) = (self.body(), self.delta_before);
+        let mut rest = self.body();
+        let mut delta = self.delta_before;
         (self.next..self.count).map(move |record| {
             let at = self.body_bytes - rest.len();
             self.take_borrowed(&mut rest, &mut delta).ok_or(RecordsError::Malformed {
@@ -51,13 +52,17 @@ impl Records {
         let mut fields = take_sized(rest)??.get(1..)?;
         let time = TimestampMs(self.base_timestamp.checked_add(varint::take(&mut fields)?)?);
         *delta = varint::take(&mut fields).filter(|next| (*delta + 1..=self.delta_last).contains(next))?;
+
         let offset = Offset(self.base_offset.checked_add_signed(*delta)?);
-        let (key, value) = (take_sized(&mut fields)?, take_sized(&mut fields)?);
-        let (count, headers) = (varint::take(&mut fields)?, fields);
+        let key = take_sized(&mut fields)?;
+        let value = take_sized(&mut fields)?;
+        let count = varint::take(&mut fields)?;
+        let headers = fields;
         for _ in 0..count {
             take_sized(&mut fields)??;
             take_sized(&mut fields)?;
         }
+
         let timestamp = self.append_time.unwrap_or(time);
         fields.is_empty().then_some(BorrowedRecord { offset, timestamp, key, value, headers })
     }

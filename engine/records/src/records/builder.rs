@@ -23,7 +23,8 @@ pub struct BuilderLimits {
 
 impl Default for BuilderLimits {
     fn default() -> Self {
-        let (batch_bytes_max, lone_bytes_max) = (limits::BATCH_BYTES_DEFAULT, 0);
+        let batch_bytes_max = limits::BATCH_BYTES_DEFAULT;
+        let lone_bytes_max = 0;
         Self { batch_bytes_max, lone_bytes_max, records_max: 100_000 }
     }
 }
@@ -43,6 +44,7 @@ impl BuilderLimits {
         if headers.len() > limits::RECORD_HEADERS_MAX {
             return Err(BuildError::TooManyHeaders { found: headers.len(), max: limits::RECORD_HEADERS_MAX });
         }
+
         let (_, bytes) = record_len(0, 0, key, value, headers);
         let batch = self.batch_bytes_max.max(self.lone_bytes_max);
         let max = batch.clamp(HEADER_BYTES, limits::BATCH_BYTES_CAP) - HEADER_BYTES;
@@ -113,6 +115,7 @@ impl BatchBuilder {
             self.bytes.reserve(HEADER_BYTES + whole);
             self.bytes.put_bytes(0, HEADER_BYTES);
         }
+
         varint::put(length(fields), &mut self.bytes);
         self.bytes.put_u8(0);
         varint::put(time_delta, &mut self.bytes);
@@ -124,6 +127,7 @@ impl BatchBuilder {
             self.put_sized(Some(key));
             self.put_sized(*value);
         }
+
         self.max_timestamp = if self.is_empty() { time.get() } else { self.max_timestamp.max(time.get()) };
         self.base_timestamp = first;
         self.count += 1;
@@ -171,6 +175,7 @@ impl BatchBuilder {
                 Some(compress::compress(codec, records)?).filter(|bytes| bytes.len() < records.len())
             }
         };
+
         let (codec, bytes) = match compressed {
             Some(compressed) => {
                 let mut bytes = BytesMut::with_capacity(HEADER_BYTES + compressed.len());
@@ -180,6 +185,7 @@ impl BatchBuilder {
             }
             None => (Codec::None, self.bytes),
         };
+
         let too_large = BuildError::RecordTooLarge { bytes: bytes.len(), max: limits::BATCH_BYTES_CAP };
         let header = BatchHeader {
             base_offset: 0,

@@ -47,11 +47,14 @@ impl EncodedRecords {
         let gaps = (records.delta_last + 1).unsigned_abs().saturating_sub(records.count.into());
         let below = from.get().saturating_sub(records.base_offset).saturating_sub(gaps);
         let mut rest = records.body.as_ref();
+
         while u64::from(records.next) < below && records.next < records.count {
             let mut after = rest;
             let Some(Some(_)) = take_sized(&mut after) else { break };
-            (rest, records.next) = (after, records.next + 1);
+            rest = after;
+            records.next = records.next + 1;
         }
+
         records.body = records.body.slice(records.body.len() - rest.len()..);
         let mut all = Self(records);
         while all.clone().next().is_some_and(|record| record.is_ok_and(|record| record.offset < from)) {
@@ -75,17 +78,21 @@ impl Iterator for EncodedRecords {
         if records.failed || records.next >= records.count {
             return None;
         }
-        let (mut rest, at) = (records.body.as_ref(), records.body_bytes - records.body.len());
+
+        let mut rest = records.body.as_ref();
+        let at = records.body_bytes - records.body.len();
         let read = take_record(&mut rest).and_then(|fields| {
             let is_valid = (records.delta_before + 1..=records.delta_last).contains(&fields.offset_delta);
             let offset = records.base_offset.checked_add_signed(fields.offset_delta).filter(|_| is_valid);
             let key_hash = fields.key.map(crate::murmur2::murmur2);
             Ok((fields.offset_delta, offset.ok_or("offset delta")?, key_hash, fields.deliver_at.flatten()))
         });
+
         let length = records.body.len() - rest.len();
         Some(match read {
             Ok((delta, offset, key_hash, deliver_at)) => {
-                (records.delta_before, records.next) = (delta, records.next + 1);
+                records.delta_before = delta;
+                records.next = records.next + 1;
                 Ok(EncodedRecord {
                     offset: Offset(offset),
                     key_hash,
@@ -122,6 +129,7 @@ mod tests {
             let pushed = builder.push(TimestampMs(number), Some(b"key"), Some(time.as_bytes()), &headers);
             assert_eq!(pushed.unwrap(), Pushed::Taken);
         }
+
         let bytes = builder.build(None).unwrap().stamped_bytes(Offset(100), LeaderEpoch(3));
         AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()
     }
@@ -139,6 +147,7 @@ mod tests {
                 assert!(found.iter().all(
                     |record| record.deliver_at.unwrap().get().unsigned_abs() + 100 == record.offset.get()
                 ));
+
                 let part =
                     with_records(whole, &found.iter().map(|record| &*record.bytes).collect::<Vec<_>>());
                 let part = AnyBatch::parse(part.bytes().clone(), BatchLimits::CAP).unwrap();

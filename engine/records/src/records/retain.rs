@@ -21,7 +21,8 @@ pub fn retain(
     mut keep: impl FnMut(&Record) -> bool,
 ) -> Result<Option<AnyBatch>, RetainError> {
     let mut records = Records::of(batch)?;
-    let (mut kept, mut count) = (BytesMut::new(), 0_u32);
+    let mut kept = BytesMut::new();
+    let mut count = 0_u32;
     loop {
         let before = records.body.clone();
         let Some(record) = records.next() else { break };
@@ -31,9 +32,11 @@ pub fn retain(
             count += 1;
         }
     }
+
     if count == batch.count() {
         return Ok(None);
     }
+
     let body = match batch.codec() {
         Codec::None => kept.freeze(),
         _ if count == 0 => Bytes::new(),
@@ -56,11 +59,13 @@ mod tests {
     fn batch(codec: Codec) -> AnyBatch {
         let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
         for number in 0..200_u32 {
-            let (key, value) = (format!("key {}", number % 7), format!("value {number} of some length"));
+            let key = format!("key {}", number % 7);
+            let value = format!("value {number} of some length");
             let time = TimestampMs(1_700_000_000_000 + i64::from(number));
             let pushed = builder.push(time, Some(key.as_bytes()), Some(value.as_bytes()), &[(b"h", None)]);
             assert_eq!(pushed, Ok(Pushed::Taken));
         }
+
         let producer = ProducerStamp { id: ProducerId(5), epoch: 1, first_sequence: 70 };
         let bytes = builder.build(Some(producer)).unwrap().stamped_bytes(Offset(1_000), LeaderEpoch(3));
         AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()
@@ -77,10 +82,13 @@ mod tests {
             assert_eq!(retain(&all, |_| true), Ok(None));
             let some = retain(&all, |record| record.offset.get() % 50 == 3).unwrap().unwrap();
             assert_eq!(offsets(&some), [1_003, 1_053, 1_103, 1_153]);
+
             let read_again = AnyBatch::parse(some.bytes().clone(), BatchLimits::CAP);
             assert_eq!(read_again.as_ref(), Ok(&some), "{codec:?}");
             assert_eq!((some.last_offset(), some.codec()), (all.last_offset(), codec));
-            let (before, after) = (all.header(), some.header());
+
+            let before = all.header();
+            let after = some.header();
             assert_eq!((before.producer_id, before.base_sequence), (after.producer_id, after.base_sequence));
             let none = retain(&some, |_| false).unwrap().unwrap();
             assert_eq!((none.count(), none.last_offset(), none.body().len()), (0, all.last_offset(), 0));

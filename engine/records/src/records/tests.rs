@@ -153,6 +153,7 @@ fn a_record_that_is_larger_than_a_batch_of_several_gets_one_of_its_own() {
     let mut builder = BatchBuilder::new(Codec::None, limits);
     assert_eq!(push(&mut builder, &record(1)), Ok(Pushed::Taken));
     assert_eq!(push(&mut builder, &record(900)), Ok(Pushed::Full), "a large record does not join others");
+
     let mut builder = BatchBuilder::new(Codec::None, limits);
     assert_eq!(push(&mut builder, &record(900)), Ok(Pushed::Taken));
     assert!(builder.is_full());
@@ -183,6 +184,7 @@ fn a_decompression_bomb_is_rejected_at_the_limit() {
         let error = Records::of_at_most(&bomb, 1 << 16).unwrap_err();
         assert_eq!(error, RecordsError::TooLarge { codec, max: 1 << 16 });
     }
+
     let lie = around(Codec::Snappy, 1, &[0xff, 0xff, 0xff, 0x1f, 0]); // declares 64 MiB - 1
     assert!(matches!(Records::of(&lie), Err(RecordsError::Decompress { .. })));
 }
@@ -198,12 +200,14 @@ fn a_malformed_record_is_reported_and_ends_the_iteration() {
         assert!(records.next().is_none());
         error
     };
+
     assert!(matches!(with(0, 0x7e), RecordsError::Malformed { what: "length", record: 0, at: 0 }));
     assert!(matches!(with(0, 1), RecordsError::Malformed { what: "length", .. }));
     assert!(matches!(with(3, 2), RecordsError::Malformed { what: "offset delta", .. }));
     assert!(matches!(with(4, 0x7e), RecordsError::Malformed { what: "key", .. }));
     assert!(matches!(with(5, 3), RecordsError::Malformed { what: "value", .. }));
     assert!(matches!(with(7, 0x7e), RecordsError::Malformed { what: "header count", .. }));
+
     let longer = [&good[..], &[9]].concat();
     let last = Records::of(around(Codec::None, 1, &longer)).unwrap().last().unwrap();
     assert_eq!(last, Err(RecordsError::Trailing { count: 1, extra: 1 }));
@@ -233,11 +237,13 @@ fn verification_refuses_what_only_other_clients_cannot_read() {
     let mut linked =
         FrameEncoder::with_frame_info(FrameInfo::new().block_mode(BlockMode::Linked), Vec::new());
     std::io::Write::write_all(&mut linked, &RECORD).unwrap();
+
     let hidden = [without_end, &[0, 0, 0, 0x80], &frame[7..]].concat();
     let long_length = [&[0x8e, 0x80, 0x80, 0x80, 0x80, 0], &RECORD[1..]].concat();
     let gzip = |part: &[u8]| compress::compress(Codec::Gzip, part).unwrap();
     let members = [&RECORD[..4], &RECORD[4..]].map(gzip);
     assert!(verify(around(Codec::Lz4, 1, &frame), 100).is_ok());
+
     for (what, codec, body) in [
         ("no end", Codec::Lz4, without_end.to_vec()),
         ("bytes after the end", Codec::Lz4, [&frame[..], b"junk"].concat()),

@@ -62,7 +62,8 @@ impl ControlRecord {
         let body = batch.get(HEADER_BYTES..)?;
         let (_, tail) = body.split_last_chunk::<17>()?;
         let mut tail = tail.as_slice();
-        let (first, stable) = (Offset(tail.get_u64()), Offset(tail.get_u64()));
+        let first = Offset(tail.get_u64());
+        let stable = Offset(tail.get_u64());
         let producer = ProducerEpoch { id: ProducerId(header.producer_id), epoch: header.producer_epoch };
         let candidates = [TransactionEnd::Committed, TransactionEnd::Aborted].into_iter();
         candidates.map(|end| Self { producer, end, first, stable }).find(|record| record.body() == body)
@@ -107,6 +108,7 @@ fn body(end: TransactionEnd, offsets: &[Offset]) -> BytesMut {
     varint::put(length(6 + 8 * offsets.len()), &mut record);
     record.put_bytes(0, 6);
     offsets.iter().for_each(|offset| record.put_u64(offset.get()));
+
     // No headers.
     record.put_u8(0);
     let mut body = BytesMut::with_capacity(record.len() + 1);
@@ -124,6 +126,7 @@ pub fn transaction_end(batch: &AnyBatch) -> Result<Option<TransactionEnd>, Recor
     if !batch.is_control() {
         return Ok(None);
     }
+
     let Some(record) = Records::with_control(batch, CONTROL_BYTES_MAX)?.next().transpose()? else {
         return Ok(None);
     };
@@ -131,6 +134,7 @@ pub fn transaction_end(batch: &AnyBatch) -> Result<Option<TransactionEnd>, Recor
     if key.len() < 4 {
         return Err(RecordsError::Malformed { record: 0, at: 0, what: "key of the control record" });
     }
+
     let _version = key.get_i16();
     Ok(match key.get_i16() {
         0 => Some(TransactionEnd::Aborted),
@@ -157,6 +161,7 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(builder.push(TimestampMs(9), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
         }
+
         let stamp = |ProducerEpoch { id, epoch }| ProducerStamp { id, epoch, first_sequence: 0 };
         builder.build(producer.map(stamp)).unwrap()
     }
@@ -181,7 +186,9 @@ mod tests {
     fn only_a_control_batch_of_tidelog_has_a_control_record() {
         let of_kafka = include_bytes!("../../testdata/kafka-batches/kafka-format-abort-marker.bin");
         assert_eq!(ControlRecord::of(of_kafka), None);
-        let (end, first, stable) = (TransactionEnd::Aborted, Offset(1), Offset(2));
+        let end = TransactionEnd::Aborted;
+        let first = Offset(1);
+        let stable = Offset(2);
         let control = ControlRecord { producer: PRODUCER, end, first, stable };
         let forged = three_records(Some(PRODUCER)).in_transaction().as_ref().with_body(1, &control.body());
         assert_eq!(ControlRecord::of(forged.bytes()), None);
@@ -209,7 +216,10 @@ mod tests {
         ));
         assert!(matches!(parse(three_records(Some(PRODUCER))), Err(BatchError::Attributes { .. })));
         assert!(matches!(parse(three_records(None).in_transaction()), Err(BatchError::Producer { .. })));
-        let (end, first, stable) = (TransactionEnd::Committed, Offset(1), Offset(2));
+
+        let end = TransactionEnd::Committed;
+        let first = Offset(1);
+        let stable = Offset(2);
         let control = ControlRecord { producer: PRODUCER, end, first, stable }.to_batch(TimestampMs(1));
         assert!(matches!(parse(control), Err(BatchError::Attributes { .. })));
     }

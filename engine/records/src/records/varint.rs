@@ -15,6 +15,7 @@ pub(super) fn take(bytes: &mut impl Buf) -> Option<i64> {
         if (low << shift) >> shift != low {
             return None;
         }
+
         value |= low << shift;
         if byte & 0x80 == 0 {
             let magnitude = (value >> 1).cast_signed();
@@ -32,6 +33,7 @@ pub(super) fn put(value: i64, out: &mut BytesMut) {
         out.put_u8(low | 0x80);
         rest >>= 7;
     }
+
     let [low, ..] = rest.to_le_bytes();
     out.put_u8(low);
 }

@@ -55,13 +55,15 @@ pub struct Summary {
 /// [`RecordsError`] for the first thing that a consumer could not read.
 pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, RecordsError> {
     let batch = batch.as_ref();
-    let (header, count) = (batch.header(), batch.count());
+    let header = batch.header();
+    let count = batch.count();
     // Compaction may remove all records, and no codec accepts an empty input.
     let codec = if count == 0 { Codec::None } else { batch.codec() };
     if codec == Codec::Lz4 {
         let failed = |reason: &str| RecordsError::Decompress { codec, reason: reason.to_owned() };
         check_lz4_frame(&batch.body()).map_err(failed)?;
     }
+
     let body = compress::decompress_strictly(codec, &batch.body(), bytes_max)?;
     let mut summary = Summary {
         latest: None,
@@ -73,7 +75,9 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         condition: None,
         bytes: body.len(),
     };
-    let (mut rest, mut delta_before) = (body.as_ref(), -1);
+
+    let mut rest = body.as_ref();
+    let mut delta_before = -1;
     for record in 0..count {
         let at = body.len() - rest.len();
         let malformed = |what| RecordsError::Malformed { record, at, what };
@@ -83,6 +87,7 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         if fields.offset_delta <= delta_before || fields.offset_delta > delta_max {
             return Err(malformed("offset delta"));
         }
+
         delta_before = fields.offset_delta;
         let time = header.base_timestamp.checked_add(fields.time_delta);
         let time = TimestampMs(time.ok_or_else(|| malformed("time delta"))?);
@@ -93,17 +98,20 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         if fields.key.is_none() && summary.keyless.len() < KEYLESS_LISTED_MAX {
             summary.keyless.push(record);
         }
+
         if fields.has_binary_header_key {
             summary.binary_header_key.get_or_insert(record);
         }
         if fields.has_expected_offset {
             summary.condition = HeaderCondition::with_record(summary.condition, record, fields.headers);
         }
+
         match fields.deliver_at {
             Some(None) => _ = summary.malformed_delivery.get_or_insert(record),
             time => summary.latest_delivery = summary.latest_delivery.max(time.flatten()),
         }
     }
+
     if !rest.is_empty() {
         return Err(RecordsError::Trailing { count, extra: rest.len() });
     }
@@ -134,9 +142,13 @@ pub(super) fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, &'stati
     let offset_delta = take_int(&mut record).ok_or("offset delta")?;
     let key = take_sized(&mut record).ok_or("key")?;
     take_sized(&mut record).ok_or("value")?;
+
     let count = take_int(&mut record).and_then(|count| usize::try_from(count).ok());
-    let (mut has_binary_header_key, mut deliver_at, headers) = (false, None, record);
+    let mut has_binary_header_key = false;
+    let mut deliver_at = None;
+    let headers = record;
     let mut has_expected_offset = false;
+
     for _ in 0..count.filter(|count| *count <= limits::RECORD_HEADERS_MAX).ok_or("header count")? {
         let key = take_sized(&mut record).flatten().ok_or("header key")?;
         has_binary_header_key |= std::str::from_utf8(key).is_err();
@@ -146,9 +158,11 @@ pub(super) fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, &'stati
         }
         has_expected_offset |= key == EXPECTED_OFFSET.as_bytes();
     }
+
     if !record.is_empty() {
         return Err("extra bytes after the headers");
     }
+
     Ok(Fields {
         time_delta,
         offset_delta,
@@ -195,6 +209,7 @@ fn check_lz4_frame(body: &[u8]) -> Result<(), &'static str> {
     if flags & INDEPENDENT == 0 {
         return Err("the blocks of the frame depend on each other");
     }
+
     let optional = |flag: u8, bytes: usize| if flags & flag == 0 { 0 } else { bytes };
     // The header ends with a checksum of one byte.
     let mut rest = rest.get(optional(CONTENT_SIZE, 8) + 1..).ok_or(CUT_SHORT)?;
@@ -209,6 +224,7 @@ fn check_lz4_frame(body: &[u8]) -> Result<(), &'static str> {
         if was_empty {
             return Err("the frame continues after an empty block");
         }
+
         let bytes = usize::try_from(size & !UNCOMPRESSED).map_err(|_| CUT_SHORT)?;
         was_empty = bytes == 0;
         rest = behind.get(bytes + optional(BLOCK_CHECKSUMS, 4)..).ok_or(CUT_SHORT)?;

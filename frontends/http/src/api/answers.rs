@@ -158,14 +158,16 @@ impl From<BrowsedRecord> for Record {
         let headers = headers
             .into_iter()
             .map(|(name, value)| Header { name: name.into(), value: value.map(Excerpt::from) });
-        let (key, value) = (key.map(Excerpt::from), value.map(Excerpt::from));
+        let key = key.map(Excerpt::from);
+        let value = value.map(Excerpt::from);
         Self { offset, time, key, value, headers: headers.collect(), header_count }
     }
 }
 
 impl From<protocol::Excerpt> for Excerpt {
     fn from(protocol::Excerpt { bytes, length }: protocol::Excerpt) -> Self {
-        let (base64, whole) = (STANDARD.encode(&bytes), wide(bytes.len()) == length);
+        let base64 = STANDARD.encode(&bytes);
+        let whole = wide(bytes.len()) == length;
         Self { base64, text: String::from_utf8(bytes).ok(), length, whole }
     }
 }

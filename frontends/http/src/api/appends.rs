@@ -96,6 +96,7 @@ pub(super) async fn append_raw(call: Call) -> Result<Response, Problem> {
             "`key` and `header` must be UTF-8: use `key_base64`, or send a batch",
         ));
     }
+
     let key = match (key, key_base64) {
         (key, None) => decoded(key, Encoding::Text, "key")?,
         (None, key) => decoded(key, Encoding::Base64, "key")?,
@@ -103,11 +104,13 @@ pub(super) async fn append_raw(call: Call) -> Result<Response, Problem> {
     };
     let mut record =
         NewRecord { partition, key, value: Some(Cow::Borrowed(&call.bytes)), ..NewRecord::default() };
+
     for text in &header {
         let (name, value) =
             text.split_once('=').ok_or_else(|| Problem::malformed("a `header` must be `NAME=VALUE`"))?;
         record.headers.push((name.as_bytes().into(), Some(value.as_bytes().into())));
     }
+
     let appended = append(&call, &channel, generation, &[record]).await?;
     single(&appended)
 }
@@ -116,7 +119,8 @@ pub(super) async fn produce(mut call: Call) -> Result<Response, Problem> {
     let ChannelPath { channel } = call.parameters()?;
     // The tree of values is freed before the request waits.
     let RecordBody { generation, partition, encoding, key, value, headers } = super::read(&call.body.take())?;
-    let (key, value) = (decoded(key, encoding, "key")?, decoded(value, encoding, "value")?);
+    let key = decoded(key, encoding, "key")?;
+    let value = decoded(value, encoding, "value")?;
     let mut record = NewRecord { partition, key, value, ..NewRecord::default() };
     for HeaderBody { name, value } in headers {
         record.headers.push((name.into_bytes().into(), decoded(value, encoding, "value")?));
@@ -149,9 +153,11 @@ async fn append(
             )));
         }
     };
+
     if call.headers.get("content-encoding").is_some_and(|encoding| encoding != "identity") {
         return Err(Problem::malformed("it has a `Content-Encoding`, but the node decompresses no body"));
     }
+
     let IfMatch { generation, expected_end } = IfMatch::read(&call.headers, generation)?;
     let append = ChannelAppend { channel, generation, idempotency_key, expected_end, records };
     operations::append(&call.caller, append).await

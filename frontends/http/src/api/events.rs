@@ -38,16 +38,19 @@ pub(super) async fn follow_records(call: Call) -> Answered {
     if let Some(id) = call.headers.get(LAST_EVENT_ID.0).filter(|id| !id.is_empty()) {
         query.position = Some(String::from_utf8_lossy(id.as_bytes()).into_owned());
     }
+
     let mut search = query.to_search(&call.caller).await?;
     // A step without records finds the start. Its errors still get a status.
     let count = std::mem::take(&mut search.count).max(1);
     operations::follow(&call.caller, &mut search, Duration::ZERO).await?;
+
     let stream = Stream {
         caller: call.caller,
         search: Search { count, ..search },
         sent: SearchPosition::default(),
         unavailable: Vec::new(),
     };
+
     let chunks = futures_util::stream::unfold(Some(stream), |stream| async {
         let mut stream = stream?;
         let (text, stream) = match Box::pin(stream.next_chunk()).await {
@@ -80,6 +83,7 @@ impl Stream {
         if partitions != self.unavailable {
             text += &event("unavailable", None, &json!({ "partitions": partitions, "reason": reason }));
         }
+
         self.unavailable = partitions;
         self.add_records(page.records, &mut text);
         Ok(if text.is_empty() { ":\n\n".to_owned() } else { text })
@@ -94,6 +98,7 @@ impl Stream {
             });
             *text += &event("record", id.as_deref(), &ChannelRecord::from(found));
         }
+
         let partitions = self.search.position.iter().flat_map(|position| &position.partitions);
         let reached = SearchPosition::at(partitions.map(|rest| rest.map(|rest| rest.start)));
         if reached != self.sent {

@@ -267,6 +267,7 @@ pub(super) async fn compare_replicas(call: Call) -> Answered {
         let hexadecimal = chain.as_ref().ok().map(|chain| format!("{:016x}", chain.get()));
         answers::ReplicaChain { node, end, chain: hexadecimal, error: chain.err() }
     };
+
     let partition = |ComparedPartition { partition, leader, chains, offset, replicas }| {
         let (chains, reason) = match chains {
             Chains::Equal => ("equal", None),
@@ -276,6 +277,7 @@ pub(super) async fn compare_replicas(call: Call) -> Answered {
         let replicas = replicas.into_iter().map(replica).collect();
         answers::PartitionChains { partition, leader, chains, reason, offset, replicas }
     };
+
     let operations::Comparison { generation, partition_count, partitions } = found;
     let partitions = partitions.into_iter().map(partition).collect();
     Ok(shown(answers::Comparison { generation, partition_count, partitions }))
@@ -289,6 +291,7 @@ pub(super) async fn browse(call: Call) -> Answered {
         (None, None) => operations::PageFrom::Newest,
         (Some(_), Some(_)) => return Err(Problem::malformed("it has both `offset` and `time`")),
     };
+
     let query = RecordQuery {
         generation: asked.generation,
         partition: asked.partition,
@@ -300,6 +303,7 @@ pub(super) async fn browse(call: Call) -> Answered {
             IsolationName::Committed => Isolation::Committed,
         },
     };
+
     let (LogId { generation, .. }, page) = operations::browse(&call.caller, &asked.channel, query).await?;
     let operations::RecordPage { records, from, next, log_start, high_watermark } = page;
     let records = records.into_iter().map(answers::Record::from).collect();
@@ -330,6 +334,7 @@ pub(super) async fn list_dead_letters(call: Call) -> Answered {
         let DeadLetterInfo { deliveries, reason, written_at, report, .. } = info;
         answers::DeadLetter { record, deliveries, reason, written_at, report }
     });
+
     Ok(shown(answers::DeadLetters {
         dead_letters: letters.collect(),
         next: page.next,
@@ -373,8 +378,11 @@ pub(super) async fn describe_group(call: Call) -> Answered {
             seconds: lag.and_then(|lag| lag.seconds),
         })
     };
+
     let partitions = info.partitions.iter().filter_map(partition).collect();
-    let (state, assignor, members) = (info.state, info.assignor, info.members);
+    let state = info.state;
+    let assignor = info.assignor;
+    let members = info.members;
     Ok(shown(answers::Group { name, state, assignor, lag: lag.map(|lag| lag.lag), members, partitions }))
 }
 

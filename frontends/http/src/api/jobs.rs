@@ -86,7 +86,8 @@ pub(super) async fn subscribe(call: Call) -> Answered {
 }
 
 pub(super) async fn take_jobs(call: Call) -> Answered {
-    let (TakeQuery { path, count, wait_ms }, broker) = (call.parameters()?, call.caller.acting()?);
+    let TakeQuery { path, count, wait_ms } = call.parameters()?;
+    let broker = call.caller.acting()?;
     let wait = Duration::from_millis(wait_ms.into());
     let queue = gateway(&broker, &path).await?;
     let jobs = call.caller.acting_session()?.take(queue, count.unwrap_or(1), wait).await?;
@@ -98,7 +99,8 @@ pub(super) async fn take_jobs(call: Call) -> Answered {
 }
 
 pub(super) async fn acknowledge_jobs(call: Call) -> Answered {
-    let (path, broker) = (call.parameters()?, call.caller.acting()?);
+    let path = call.parameters()?;
+    let broker = call.caller.acting()?;
     let Receipts { receipts, action, delay_ms, message } = call.body()?;
     // A worker that reports a failure and forgets `action` must not finish its job.
     let kind = match (action, delay_ms, &message) {
@@ -112,16 +114,19 @@ pub(super) async fn acknowledge_jobs(call: Call) -> Answered {
             ));
         }
     };
+
     if receipts.len() > narrow(JOBS_MAX.into()) {
         return Err(Problem::malformed(format!(
             "it has {} receipts, the limit is {JOBS_MAX}",
             receipts.len()
         )));
     }
+
     let report = message.map(|message| FailureReport { message, ..FailureReport::default() });
     let failed = gateway(&broker, &path).await?.acknowledge(&receipts, kind, report).await;
     let failed = failed.map_err(|place| Refusal::UnknownReceipt { place })?;
     let places = Vec::from_iter(failed.keys().copied());
+
     // The highest status is one that asks for a repetition, if there is any.
     match failed.into_values().map(Problem::from).max_by_key(|problem| problem.status) {
         None => Ok(done(())),

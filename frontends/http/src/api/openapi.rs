@@ -26,13 +26,15 @@ const FAILED: &str =
 pub(super) fn document(state: &AdminState) -> Value {
     let settings =
         schema::for_answers().with(|settings| settings.definitions_path = "/components/schemas".into());
-    let (mut paths, mut named) = (Map::new(), settings.into_generator());
+    let mut paths = Map::new();
+    let mut named = settings.into_generator();
     for route in ROUTES {
         if let Value::Object(methods) = paths.entry(route.path).or_insert_with(|| json!({})) {
             methods
                 .insert(route.method.to_ascii_lowercase(), operation(route, state.without_login, &mut named));
         }
     }
+
     let error = json!({ JSON: { "schema": named.subschema_for::<ErrorBody<'_>>() } });
     json!({
         "openapi": "3.1.0",
@@ -71,6 +73,7 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGener
         };
         responses.insert(status.to_string(), response);
     }
+
     responses.insert("4XX".to_owned(), json!({ "$ref": "#/components/responses/Refused" }));
     responses.insert("5XX".to_owned(), json!({ "$ref": "#/components/responses/Failed" }));
     let security = match (route.needs, without_login) {
@@ -82,6 +85,7 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGener
             json!([{ "basic": [] }, { "bearer": [] }, { "session": [] }])
         }
     };
+
     let mut operation = json!({
         "operationId": route.operation,
         "summary": route.summary,
@@ -89,6 +93,7 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGener
         "parameters": parameters(route),
         "responses": responses,
     });
+
     let typed = |describe| json!({ "required": true, "content": { JSON: { "schema": schema::of_request(describe) } } });
     let raw = || json!({ "content": { BYTES: { "schema": { "type": "string", "format": "binary" } } } });
     let body = route.body.map(typed).or_else(|| (route.parsing == Parsing::Never).then(raw));
@@ -104,6 +109,7 @@ fn parameters(route: &Route) -> Vec<Value> {
     let position = |name: &str| route.path.find(&format!("{{{name}}}"));
     let mut parameters = Vec::from_iter(schema::properties(&all));
     parameters.sort_by_key(|(name, _)| position(name).unwrap_or(usize::MAX));
+
     let described = parameters.into_iter().map(|(name, parameter)| {
         let mut own = parameter.as_object().cloned().unwrap_or_default();
         // A parameter can be missing, but not `null`.
@@ -116,6 +122,7 @@ fn parameters(route: &Route) -> Vec<Value> {
             "schema": own,
         })
     });
+
     let headers = route.headers.iter().map(|(name, about)| {
         json!({ "name": name, "in": "header", "required": false, "description": about, "schema": { "type": "string" } })
     });

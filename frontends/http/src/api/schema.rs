@@ -77,6 +77,7 @@ pub(super) fn parse(parameters: &Value, name: &str, text: &str) -> Value {
     if let (true, Ok(flag)) = (is("boolean"), text.parse()) {
         return Value::Bool(flag);
     }
+
     let number =
         || text.parse::<u64>().map(Value::from).or_else(|_| text.parse::<i64>().map(Value::from)).ok();
     is("integer").then(number).flatten().unwrap_or_else(|| text.into())
@@ -111,6 +112,7 @@ fn check_fields(schema: &Value, fields: &Map<String, Value>, place: &str) -> Res
     if let Some(missing) = texts(schema, "required").find(|name| !fields.contains_key(*name)) {
         return Err(format!("`{}` is missing", at(missing)));
     }
+
     fields.iter().try_for_each(|(name, field)| {
         schema_of(name).map_or(Ok(()), |schema| check(schema, field, &at(name)))
     })
@@ -121,7 +123,9 @@ fn fits(schema: &Value, value: &Value) -> bool {
     if let Some(Value::Array(alternatives)) = schema.get("anyOf").or_else(|| schema.get("oneOf")) {
         return alternatives.iter().any(|schema| check(schema, value, "").is_ok());
     }
-    let (words, tuple) = (list(schema, "enum"), list(schema, "prefixItems"));
+
+    let words = list(schema, "enum");
+    let tuple = list(schema, "prefixItems");
     let is_allowed =
         (words.is_empty() || words.contains(value)) && schema.get("const").is_none_or(|only| only == value);
     is_allowed

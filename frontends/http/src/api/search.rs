@@ -92,9 +92,11 @@ impl SearchQuery {
             (is_latest && self.last.is_some(), "`from=latest` and `last`"),
             (is_latest && self.offset.is_some(), "`from=latest` and `offset`"),
         ];
+
         if let Some((_, names)) = conflicts.into_iter().find(|(has_both, _)| *has_both) {
             return Err(Problem::malformed(format!("it has both {names}")));
         }
+
         // The decoder of queries replaces such bytes.
         let mut texts = self.key.iter().chain(&self.text).chain(&self.header);
         if texts.any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
@@ -102,6 +104,7 @@ impl SearchQuery {
                 "`key`, `text` and `header` must be UTF-8: for other keys, use `key_base64`",
             ));
         }
+
         let key = self.key_base64.as_ref().map(|key| STANDARD.decode(key)).transpose();
         let key = key.map_err(|_| Problem::malformed("`key_base64` is not base64"))?;
         let filter = RecordFilter {
@@ -113,10 +116,9 @@ impl SearchQuery {
             uncommitted: matches!(self.isolation, IsolationName::Uncommitted),
             raw: self.raw,
         };
-        let (all, end) = (
-            Search::of(Generation::ZERO),
-            if is_latest { SearchStart::Latest } else { SearchStart::Earliest },
-        );
+
+        let all = Search::of(Generation::ZERO);
+        let end = if is_latest { SearchStart::Latest } else { SearchStart::Earliest };
         let search = Search {
             partition: self.partition,
             start: self.offset.map_or(end, SearchStart::Offset),
@@ -127,6 +129,7 @@ impl SearchQuery {
             filter,
             ..all
         };
+
         let mut search =
             operations::begin_search(caller, &self.channel, search, self.position.as_deref()).await?;
         if let Some(group) = &self.group {

@@ -65,7 +65,8 @@ fn is_hidden(letter: char) -> bool {
 
 fn marked(bytes: &[u8], marks_max: usize) -> Markup {
     // Each mark with the text before it.
-    let (mut parts, mut rest) = (Vec::new(), String::new());
+    let mut parts = Vec::new();
+    let mut rest = String::new();
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
             if is_hidden(letter) {
@@ -78,6 +79,7 @@ fn marked(bytes: &[u8], marks_max: usize) -> Markup {
             parts.push((std::mem::take(&mut rest), format!("{byte:02x}")));
         }
     }
+
     html! {
         // A browser drops a line break at the start of `pre`, unless an element comes first.
         @if bytes.starts_with(b"\n") { span {} }
@@ -89,14 +91,20 @@ fn marked(bytes: &[u8], marks_max: usize) -> Markup {
 /// The same JSON with one item in each line. `None` if it is not JSON.
 fn indented(json: &[u8]) -> Option<Vec<u8>> {
     serde_json::from_slice::<serde::de::IgnoredAny>(json).ok()?;
-    let (mut out, mut depth, mut before) = (Vec::new(), 0_usize, b' ');
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut out = Vec::new();
+    let mut depth = 0_usize;
+    let mut before = b' ';
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
     for &byte in json {
         if is_in_string {
-            (is_in_string, is_escaped) = (is_escaped || byte != b'"', !is_escaped && byte == b'\\');
+            is_in_string = is_escaped || byte != b'"';
+            is_escaped = !is_escaped && byte == b'\\';
             out.push(byte);
         } else if !byte.is_ascii_whitespace() {
-            let (opened, closes) = (matches!(before, b'{' | b'['), matches!(byte, b'}' | b']'));
+            let opened = matches!(before, b'{' | b'[');
+            let closes = matches!(byte, b'}' | b']');
             depth = (depth + usize::from(opened)).saturating_sub(usize::from(closes));
             if opened != closes || before == b',' {
                 out.push(b'\n');
@@ -104,8 +112,10 @@ fn indented(json: &[u8]) -> Option<Vec<u8>> {
             } else if before == b':' {
                 out.push(b' ');
             }
+
             out.push(byte);
-            (before, is_in_string) = (byte, byte == b'"');
+            before = byte;
+            is_in_string = byte == b'"';
         }
     }
     Some(out)

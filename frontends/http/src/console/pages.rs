@@ -142,6 +142,7 @@ impl Route {
         if self.name != "login" {
             visit.caller.viewing()?;
         }
+
         let is_live = matches!(self.kind, Kind::Urgent | Kind::Live);
         within(if is_live { LIVE_SECONDS_MAX } else { STILL_SECONDS_MAX }, (self.show)(visit)).await
     }
@@ -149,7 +150,8 @@ impl Route {
 
 /// What a caller gets instead of a page that has failed.
 pub(super) fn failure(visit: &Visit, problem: &Problem) -> Page {
-    let (here, is_logged_in) = (visit.link_with(&[]), visit.caller.name().is_some());
+    let here = visit.link_with(&[]);
+    let is_logged_in = visit.caller.name().is_some();
     let page = if problem.login_helps && !is_logged_in {
         login::page(visit, &here).with_refusal(widgets::Tone::Neutral.notice(&problem.message))
     } else {

@@ -97,7 +97,8 @@ fn history(samples: &[Sample], now: TimestampMs) -> Markup {
     let end = samples.last().map_or(now, |last| last.time.max(now)).get();
     let age = end.saturating_sub(samples.first().map_or(end, |first| first.time.get()));
     let (span, distance) = SPANS.into_iter().find(|(span, _)| span * MINUTE_MS >= age).unwrap_or((60, 15));
-    let (start, distance) = (end.saturating_sub(span * MINUTE_MS), distance * MINUTE_MS);
+    let start = end.saturating_sub(span * MINUTE_MS);
+    let distance = distance * MINUTE_MS;
     let labels = (start / distance + 1..=end / distance).map(|number| number * distance).collect();
     let window = Window { times: start..end, labels };
     html! {
@@ -121,6 +122,7 @@ impl Plot {
         let top = lines.iter().filter_map(|line| highest(line)).max().map(|value| round_up(value, self.step));
         let picture = top.map(|top| svg(330, 140, &|area| self.draw(area, &lines, window, top)));
         let in_unit = |value: Option<u64>| value.map_or_else(|| "none".to_owned(), self.unit);
+
         html! {
             figure.card.plot {
                 figcaption { (self.title) }
@@ -152,6 +154,7 @@ impl Plot {
             .x_label_area_size(20)
             .y_label_area_size(60)
             .build_cartesian_2d(times, (0..top).with_key_points(vec![0, top / 2, top]))?;
+
         chart
             .configure_mesh()
             .disable_x_mesh()
@@ -161,6 +164,7 @@ impl Plot {
             .x_label_formatter(&|time| text::formatted(TimestampMs(*time), "%H:%M"))
             .y_label_formatter(&|value| if *value == 0 { "0".to_owned() } else { (self.unit)(*value) })
             .draw()?;
+
         for (line, colour) in lines.iter().zip(LINES) {
             for run in line {
                 let series = LineSeries::new(run.iter().copied(), colour.filled());
@@ -184,8 +188,10 @@ pub(super) fn trend(values: &[Option<u64>]) -> Markup {
         (Some(low), _, _) if recent.iter().all(|value| value < low) => "shrinking",
         _ => "steady",
     };
+
     let points: Vec<_> = (0..).zip(values.iter().copied()).collect();
-    let (width, top) = (i64::try_from(values.len()).unwrap_or(1), known.iter().copied().fold(1, u64::max));
+    let width = i64::try_from(values.len()).unwrap_or(1);
+    let top = known.iter().copied().fold(1, u64::max);
     let [colour, _] = LINES;
     let picture = svg(96, 20, &|area| {
         let mut chart = ChartBuilder::on(area).margin(2).build_cartesian_2d(0..width - 1, 0..top)?;

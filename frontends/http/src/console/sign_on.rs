@@ -46,7 +46,8 @@ pub(super) async fn begin(
     Query(query): Query<Pairs>,
 ) -> Response {
     let begun = async {
-        let (fields, random) = (Fields::of_address(query), SystemRandom.number().map_err(Problem::bug)?);
+        let fields = Fields::of_address(query);
+        let random = SystemRandom.number().map_err(Problem::bug)?;
         let begun = console(&caller)?.begin(own_page(fields.text("next")), random).await;
         let begun = begun.map_err(|error| token_error(&error))?;
         let cookie = caller.set_flow_cookie(&begun.cookie, FLOW_MAX.as_secs());
@@ -63,7 +64,9 @@ pub(super) async fn finish(
     Query(query): Query<Pairs>,
 ) -> Response {
     let finished = async {
-        let (console, cookie, mut next) = (console(&caller)?, caller.flow_cookie(&headers), String::new());
+        let console = console(&caller)?;
+        let cookie = caller.flow_cookie(&headers);
+        let mut next = String::new();
         let verified = async {
             let (login, page) = console.finish(&cookie, &query).await.map_err(|error| token_error(&error))?;
             next = page;

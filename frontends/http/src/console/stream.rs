@@ -95,6 +95,7 @@ pub(super) fn open(feeds: &Arc<Feeds>, route: &'static Route, visit: Visit) -> R
     ];
     let (queue, mut queued) = mpsc::channel(1);
     tokio::spawn(Stream { feeds: Arc::clone(feeds), route, visit, queue }.run().boxed());
+
     let events = futures_util::stream::poll_fn(move |task| {
         queued.poll_recv(task).map(|next| next.map(Ok::<_, Infallible>))
     });
@@ -131,8 +132,9 @@ impl Stream {
 
     async fn follow_verdict(&self) -> Result<Infallible, Gone> {
         let in_full = self.route.is_overview();
-        let (feed, mut ticks, mut sent) =
-            (self.feed(format!("verdict {in_full}")), self.feeds.ticks(), BTreeMap::new());
+        let feed = self.feed(format!("verdict {in_full}"));
+        let mut ticks = self.feeds.ticks();
+        let mut sent = BTreeMap::new();
         loop {
             ticks.tick().await;
             let render = async {
@@ -153,8 +155,10 @@ impl Stream {
             }
             Kind::Records | Kind::Still | Kind::Form(_) => return std::future::pending().await,
         };
-        let (feed, mut ticks, mut sent) =
-            (self.feed(self.visit.link_with(&[])), self.feeds.ticks(), BTreeMap::new());
+
+        let feed = self.feed(self.visit.link_with(&[]));
+        let mut ticks = self.feeds.ticks();
+        let mut sent = BTreeMap::new();
         loop {
             ticks.tick().await;
             let render = async {
@@ -164,6 +168,7 @@ impl Stream {
                 regions.extend(parts.filter_map(|(id, part)| Some((id?, part.0.into()))));
                 (regions, if is_paced { self.feeds.pause(busy).max(2 * TICK) } else { TICK })
             };
+
             let regions = changed(&mut sent, fresh(&feed, Box::pin(render)).await);
             if !regions.is_empty() {
                 self.send(json!({ "regions": regions })).await?;
@@ -174,7 +179,8 @@ impl Stream {
     /// A live tail has a position of its own, so it shares nothing.
     async fn follow_records(&self) -> Result<Infallible, Gone> {
         let _counted = self.feed(self.visit.link_with(&[]));
-        let (mut tail, mut sent) = (Tail::new(&self.visit), BTreeMap::new());
+        let mut tail = Tail::new(&self.visit);
+        let mut sent = BTreeMap::new();
         loop {
             let (step, busy) = timed(tail.step()).await;
             let regions = changed(&mut sent, vec![trouble(step.problem.as_ref())]);
@@ -196,6 +202,7 @@ async fn fresh(feed: &Feed, render: BoxFuture<'_, (Regions, Duration)>) -> Regio
     if let Some((_, regions)) = last.as_ref().filter(|(until, _)| Instant::now() < *until) {
         return regions.clone();
     }
+
     let (regions, pause) = render.await;
     // They expire between two ticks, so that jitter does not skip one.
     *last = Some((Instant::now() + pause.saturating_sub(TICK / 2), regions.clone()));
@@ -219,7 +226,8 @@ fn trouble(problem: Option<&Problem>) -> (&'static str, Arc<str>) {
 
 /// The result of `work`, and how long it has computed, without its waits.
 async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
-    let (mut work, mut busy) = (pin!(work), Duration::ZERO);
+    let mut work = pin!(work);
+    let mut busy = Duration::ZERO;
     let polled = std::future::poll_fn(|task| {
         let began = Instant::now();
         let polled = work.as_mut().poll(task);

@@ -51,12 +51,16 @@ pub(super) fn microseconds(number: u64) -> String {
 
 /// A number in the largest unit that it fills, with one decimal below 100.
 fn scaled(number: u64, step: u128, units: &[&str]) -> String {
-    let (number, mut size, mut name) = (u128::from(number), 1, units.first().unwrap_or(&""));
+    let number = u128::from(number);
+    let mut size = 1;
+    let mut name = units.first().unwrap_or(&"");
     for unit in units.iter().skip(1) {
         if number >= size * step {
-            (size, name) = (size * step, unit);
+            size = size * step;
+            name = unit;
         }
     }
+
     match (number * 10 + size / 2) / size {
         tenths if tenths >= 1000 || tenths % 10 == 0 => format!("{}{name}", (tenths + 5) / 10),
         tenths => format!("{}.{}{name}", tenths / 10, tenths % 10),

@@ -72,7 +72,8 @@ fn line(health: &Health) -> Markup {
 }
 
 fn full(health: &Health) -> Markup {
-    let (tone, level) = (Tone::of_level(health.level), health.level.name());
+    let tone = Tone::of_level(health.level);
+    let level = health.level.name();
     let up = health.nodes.iter().filter(|node| node.presence == Presence::Up).count();
     let meaning = match health.level {
         Level::Healthy if health.findings.is_empty() => "Nothing needs attention.",
@@ -81,6 +82,7 @@ fn full(health: &Health) -> Markup {
         Level::Unavailable => "Clients cannot use a part of the cluster.",
         Level::DataLost => "Acknowledged records are gone, or may be.",
     };
+
     let (open, others) = health.findings.split_at(health.findings.len().min(OPEN_FINDINGS_MAX));
     html! {
         div class={ "card verdict " (tone.class()) } data-level=(level) {

@@ -152,6 +152,7 @@ pub(super) fn table(label: &str, columns: &[Column<'_>], rows: &Markup, blank: &
     if rows.0.is_empty() {
         return html! { p.card.blank { (prose(blank)) } };
     }
+
     let head = |column: &Column<'_>| match *column {
         Column::Text(title) => html! { th scope="col" { (title) } },
         Column::Number(title) => html! { th.number scope="col" { (title) } },

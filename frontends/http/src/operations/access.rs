@@ -26,9 +26,11 @@ pub(crate) async fn set_user(caller: &HttpCaller, name: &str, password: &str) ->
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(Problem::malformed(format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")));
     }
+
     // This also checks the permission, before any work.
     let cluster = call(&broker, typed::salt_cluster()).await?;
-    let (user, password) = (name.to_owned(), password.to_owned());
+    let user = name.to_owned();
+    let password = password.to_owned();
     let keys = caller.state().logins.hash(move || scram::user_keys(cluster, &user, &password)).await?;
     access(&broker, AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await
 }

@@ -108,11 +108,13 @@ pub(crate) async fn backups(caller: &HttpCaller) -> Result<Backups, Problem> {
     let id = id.ok_or_else(|| BrokerError::NotReady { what: "the catalogue".to_owned() })?;
     let listed = async {
         let mut known = Arc::clone(&store.known).lock_owned().await;
-        let (runtime, url) = (tokio::runtime::Handle::current(), url.clone());
+        let runtime = tokio::runtime::Handle::current();
+        let url = url.clone();
         // A directory as a store blocks its thread. The thread keeps the lock, so only one can hang.
         let listed = tokio::task::spawn_blocking(move || runtime.block_on(known.list(url, id)));
         listed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     };
+
     let late = |_| Err(format!("no answer within {} s", STORE_MAX.as_secs()));
     let listed = tokio::time::timeout(STORE_MAX, listed).await.unwrap_or_else(late);
     listed.map_err(|reason| Refusal::Store { url, reason }.into())
@@ -126,18 +128,21 @@ impl BackupCache {
         if let Some((_, list)) = self.list.as_ref().filter(|(at, _)| at.elapsed() < LIST_KEPT) {
             return Ok(list.clone());
         }
+
         let archive = match &self.archive {
             Some(archive) => archive.clone(),
             None => self.archive.insert(Archive::new(remote::open(&url)?, id)).clone(),
         };
         let names = archive.backups().await?;
         self.complete.retain(|name, (at, _)| names.contains(name) && at.elapsed() < SUMMARY_KEPT);
+
         let mut backups = Vec::new();
         // Names usually end with a date, so the last ones are the newest.
         for name in names.iter().rev().take(BACKUPS_MAX) {
             let (state, contents) = self.read(&archive, name).await?;
             backups.push(ListedBackup { name: name.to_string(), state, contents });
         }
+
         backups.sort_by_key(|backup| backup.contents.map(|contents| std::cmp::Reverse(contents.created)));
         let list = Backups { url: Some(url), omitted: names.len() - backups.len(), backups };
         self.list = Some((Instant::now(), list.clone()));

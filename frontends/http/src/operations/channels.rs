@@ -84,6 +84,7 @@ pub(crate) async fn channel(caller: &HttpCaller, name: &str) -> Result<ChannelDe
         }
         call(&broker, typed::settings(name)).await.map(Some)
     };
+
     let starts = broker.ask_here(typed::log_starts(name));
     let (settings, mut usage, starts) = tokio::join!(settings, usage(&broker), starts);
     let starts = starts.unwrap_or_default();
@@ -147,9 +148,11 @@ pub(crate) async fn find_channel(
             None => Ok(info),
         }
     };
+
     if let Ok(info) = find() {
         return Ok(info);
     }
+
     // Another node may have created the channel a moment ago.
     let is_current = broker.catch_up_catalogue().await;
     match find() {
@@ -162,10 +165,12 @@ pub(crate) async fn find_channel(
 
 /// The log of a partition.
 pub(super) fn log_of(channel: &ChannelInfo, partition: Partition) -> Result<LogId, Problem> {
-    let (log, count) = (LogId { generation: channel.generation, partition }, channel.partitions.len());
+    let log = LogId { generation: channel.generation, partition };
+    let count = channel.partitions.len();
     if usize::try_from(partition.get()).is_ok_and(|number| number < count) {
         return Ok(log);
     }
+
     let reason = format!("the channel has {count} partitions, counted from 0");
     Err(BrokerError::UnknownLog { log, reason }.into())
 }

@@ -83,8 +83,10 @@ pub(crate) async fn dead_letters(
     let count = narrow(count.into());
     let mut letters = Vec::new();
     let mut complete = true;
+
     for queue in queues.iter().filter(|queue| queue.dead_letters() != Some(0)) {
-        let (LogId { generation, partition: own }, name) = (queue.log, queue.channel.as_str());
+        let LogId { generation, partition: own } = queue.log;
+        let name = queue.channel.as_str();
         if (name, own) < (channel, partition) {
             continue;
         }
@@ -92,6 +94,7 @@ pub(crate) async fn dead_letters(
             complete = false;
             continue;
         }
+
         let from = if (name, own) == (channel, partition) { offset } else { Offset::ZERO };
         // One more than the page has shows where the next page begins.
         let wanted = (count + 1).saturating_sub(letters.len());
@@ -101,6 +104,7 @@ pub(crate) async fn dead_letters(
         let record = |offset| QueuedRecord { channel: name.to_owned(), generation, partition: own, offset };
         letters.extend(page.into_iter().map(|info| (record(info.offset), info)));
     }
+
     let next = letters.drain(count.min(letters.len())..).next().map(|(record, _)| record);
     Ok(DeadLetterPage { letters, next, complete })
 }
@@ -129,9 +133,12 @@ pub(crate) async fn settle_dead_letters(
         }
         return Ok(settled);
     }
+
     broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
-    let (mut queues, mut failure) = (share_group(caller, group).await?.queues, None);
+    let mut queues = share_group(caller, group).await?.queues;
+    let mut failure = None;
     queues.retain(|queue| queue.dead_letters() != Some(0));
+
     // Leaders that have not answered come last, because each may take seconds of the request's time.
     queues.sort_by_key(|queue| queue.state.is_none());
     for queue in &queues {
@@ -141,6 +148,7 @@ pub(crate) async fn settle_dead_letters(
         settled.add(&part);
         failure = failure.or(result.err().map(Problem::from));
     }
+
     let SettledLetters { done, gone } = settled;
     match failure {
         None => Ok(settled),

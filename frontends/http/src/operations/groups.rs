@@ -92,6 +92,7 @@ pub(crate) async fn preview_reset(
     } else if reset.partition.is_some() {
         return Err(Problem::malformed("it names a partition, but no channel"));
     }
+
     let Plan { members, offsets, .. } =
         reset_offsets::plan(&admin(broker), name, reset, ASKED_AT_ONCE).await?;
     let step = |PlannedOffset { channel, log: LogId { generation, partition }, committed, to }| ResetStep {
@@ -116,6 +117,7 @@ pub(crate) async fn apply_reset(
     for step in steps {
         by_channel.entry((&step.channel, step.generation)).or_default().push(step);
     }
+
     let mut offsets = Vec::with_capacity(steps.len());
     for ((channel, generation), steps) in by_channel {
         let info = find_channel(&broker, channel, Some(generation)).await?;
@@ -123,6 +125,7 @@ pub(crate) async fn apply_reset(
             offsets.push((log_of(&info, step.partition)?, step.to));
         }
     }
+
     let within_log = |(log, to): (LogId, Offset)| {
         let broker = Arc::clone(&broker);
         async move {
@@ -131,6 +134,7 @@ pub(crate) async fn apply_reset(
             (to <= end).then_some(()).ok_or_else(beyond)
         }
     };
+
     let checks: Vec<_> = offsets.iter().copied().map(within_log).collect();
     futures_util::stream::iter(checks).buffered(ASKED_AT_ONCE).try_collect::<()>().await?;
     let client = admin(broker);

@@ -32,6 +32,7 @@ pub(crate) async fn committed(
         .filter(|one| one.log.generation == generation)
         .map(|one| (one.log.partition, one.committed))
         .collect();
+
     // The coordinator may know a later generation, or more partitions. Their offsets would read as "none".
     broker.catch_up_catalogue().await;
     let count = find_channel(&broker, channel, Some(generation)).await?.partitions.len();
@@ -54,10 +55,12 @@ pub(crate) async fn start_at_group(
         search.start = SearchStart::Earliest;
         return Ok(());
     }
+
     let (_, offsets) = committed(caller, group, channel, Some(search.generation)).await?;
     if offsets.iter().any(Option::is_some) {
         // A partition without an offset may be new, and then the group has read none of its records.
-        (search.position, search.start) = (Some(SearchPosition::at(offsets)), SearchStart::Earliest);
+        search.position = Some(SearchPosition::at(offsets));
+        search.start = SearchStart::Earliest;
     }
     Ok(())
 }
@@ -74,7 +77,9 @@ pub(crate) async fn commit(
     broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
     // The offsets may come from a node that already knows more partitions.
     broker.catch_up_catalogue().await;
-    let (info, mut offsets) = (find_channel(&broker, channel, Some(generation)).await?, Vec::new());
+
+    let info = find_channel(&broker, channel, Some(generation)).await?;
+    let mut offsets = Vec::new();
     let mut stored = None;
     for (partition, offset) in next {
         let log = log_of(&info, partition)?;
@@ -83,6 +88,7 @@ pub(crate) async fn commit(
         if offset > here && stored.is_none() {
             stored = Some(Box::pin(describe(&broker, group)).await.ok().flatten());
         }
+
         // An unchanged offset needs no leader, so an offline partition does not block the others.
         let mut known = stored.iter().flatten().flat_map(|found| &found.partitions);
         let is_valid = offset <= here || known.any(|one| one.log == log && one.committed == Some(offset));
@@ -92,10 +98,12 @@ pub(crate) async fn commit(
         }
         offsets.push((log, offset));
     }
+
     for (number, part) in offsets.chunks(OFFSETS_PER_REQUEST_MAX).enumerate() {
         let request = ConsumerRequest::CommitOffsets { name: group.to_owned(), offsets: part.to_vec() };
         let Err(problem) = change(&broker, Request::Consumers(request)).await else { continue };
-        let (done, all) = (number * OFFSETS_PER_REQUEST_MAX, offsets.len());
+        let done = number * OFFSETS_PER_REQUEST_MAX;
+        let all = offsets.len();
         return Err(if done > 0 {
             Refusal::PartlyReset { done, all, cause: problem.message }.into()
         } else {

@@ -80,10 +80,12 @@ async fn read_page(broker: &Broker, log: LogId, query: RecordQuery) -> Result<Re
             format!("a page has 1 to {RECORDS_MAX} records, and a search at most {SEARCH_BYTES_MAX} bytes");
         return Err(BrokerError::InvalidRequest { reason }.into());
     }
+
     let mut page = empty_page(broker, log, &query).await?;
     if page.from >= page.high_watermark {
         return Ok(page);
     }
+
     let uncommitted = query.isolation == Isolation::Uncommitted;
     let scan = Scan {
         log,
@@ -96,6 +98,7 @@ async fn read_page(broker: &Broker, log: LogId, query: RecordQuery) -> Result<Re
         bytes_max: u32::MAX,
         record_bytes_max: VALUE_BYTES_MAX / query.count,
     };
+
     let scanned = call(broker, typed::scan(scan)).await?;
     for item in scanned.items {
         match item {

@@ -55,8 +55,10 @@ pub(crate) async fn compare_replicas(
     if caller.name().is_some() {
         broker.check(Operation::Read, ResourceKind::Channel, name)?;
     }
+
     let info = find_channel(&broker, name, None).await?;
-    let (first, count) = (narrow(first.into()), narrow(count.min(COMPARED_MAX).into()));
+    let first = narrow(first.into());
+    let count = narrow(count.min(COMPARED_MAX).into());
     let page: Vec<&PartitionInfo> = info.partitions.iter().skip(first).take(count).collect();
     let connected = broker.connected();
     let client = admin(broker);
@@ -66,6 +68,7 @@ pub(crate) async fn compare_replicas(
         let nodes = partition.replicas.iter().filter(|node| connected.contains(node));
         asked.extend(nodes.map(|node| (partition.log, *node)));
     }
+
     let mut ends = replicas::ends(&client, asked, LIMITS).await;
     let mut logs = Vec::new();
     for partition in &page {
@@ -76,6 +79,7 @@ pub(crate) async fn compare_replicas(
         };
         logs.push((partition.log, partition.replicas.iter().map(replica).collect()));
     }
+
     let compared = replicas::compare(&client, logs, LIMITS, &()).await;
 
     let partition = |(info, log): (&PartitionInfo, ComparedLog)| ComparedPartition {

@@ -24,6 +24,7 @@ pub(crate) async fn begin_search(
             .resume(Some(caller.known_origin()?), token)
             .map_err(|error| Problem::malformed(error.to_string()))?;
     }
+
     let generation = find_channel(&broker, channel, token.map(|_| search.generation)).await?.generation;
     Ok(Search { generation, ..search })
 }

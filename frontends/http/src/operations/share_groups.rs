@@ -42,7 +42,8 @@ pub(crate) async fn share_group(caller: &HttpCaller, name: &str) -> Result<Share
     let described = call(&broker, typed::share_group(name));
     let (described, usage) = tokio::join!(described, share_groups(caller));
     let info = described?.ok_or_else(|| Problem::missing(format!("share group `{name}`")))?;
-    let (all, names) = (usage?.subscriptions, channel_names(&broker)?);
+    let all = usage?.subscriptions;
+    let names = channel_names(&broker)?;
     let subscription = |channel: String| {
         let found = all.iter().find(|one| one.group == name && one.channel == channel).cloned();
         found.unwrap_or_else(|| SubscriptionUsage { group: name.to_owned(), channel, ..Default::default() })
@@ -53,6 +54,7 @@ pub(crate) async fn share_group(caller: &HttpCaller, name: &str) -> Result<Share
         Some(NamedQueue { channel: names.get(&log.generation)?.clone(), log, state })
     };
     let mut queues: Vec<_> = states.filter_map(named).collect();
+
     queues.sort_unstable_by(|one, other| (&one.channel, one.log).cmp(&(&other.channel, other.log)));
     Ok(ShareGroupDetail {
         subscriptions: info.channels.into_iter().map(subscription).collect(),

@@ -26,11 +26,14 @@ pub(crate) struct HeldPartitions {
 pub(crate) async fn held_partitions(caller: &HttpCaller) -> Result<HeldPartitions, Problem> {
     let broker = caller.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
-    let (nodes, mut held, mut whole) = (broker.cluster().metadata(Some(&[]))?.nodes.len(), Vec::new(), 0);
+    let nodes = broker.cluster().metadata(Some(&[]))?.nodes.len();
+    let mut held = Vec::new();
+    let mut whole = 0;
     for (_, of_node) in broker.ask_all(typed::held_partitions(), ANSWER_WITHIN).await {
         whole += usize::from(of_node.len() < TRANSACTIONS_PER_ANSWER_MAX);
         held.extend(of_node);
     }
+
     let channels = if held.is_empty() { ChannelNames::new() } else { channel_names(&broker)? };
     held.retain(|open| channels.contains_key(&open.log.generation));
     held.sort_by_key(|open| (open.since, open.log));

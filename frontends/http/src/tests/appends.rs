@@ -33,6 +33,7 @@ pub(super) async fn raw_and_batch(client: &Client) {
     let curl = client.with("Content-Type: application/x-www-form-urlencoded");
     let answer = curl.send("POST", &format!("{RAW}?key=id&header=a=1&header=a=x=y"), b"\xff\r\n").await;
     assert_eq!(parsed(&answer)["partition"], partition_of(b"id", 3).get(), "{answer:?}");
+
     let mut record = stored(client).await.remove(0);
     assert_eq!([&record["value"]["base64"], &record["headers"][1]["value"]["text"]], ["/w0K", "x=y"]);
     record["offset"] =
@@ -45,10 +46,12 @@ pub(super) async fn raw_and_batch(client: &Client) {
 async fn a_repetition_gets_the_first_offsets_also_at_the_same_time_and_with_more_partitions() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
-    let (admin, shop) = (served.client(), writer(&served, "shop").await.with("Idempotency-Key: sale-1"));
+    let admin = served.client();
+    let shop = writer(&served, "shop").await.with("Idempotency-Key: sale-1");
     let records =
         [Some("a"), Some("b"), Some("c"), Some("d"), None].map(|key| json!({ "key": key, "value": "\"x\"" }));
     let batch = json!({ "records": records });
+
     // The second channel of this name does not know the key.
     for partitions in [1, 3] {
         let generation = create(&admin, partitions).await;
@@ -59,10 +62,12 @@ async fn a_repetition_gets_the_first_offsets_also_at_the_same_time_and_with_more
         assert_eq!(answers[4]["duplicate"], true);
         assert_eq!(shop.send("POST", &format!("{RAW}?partition=6"), b"other").await.refusal(), "422 E2180");
         assert_eq!(stored(&admin).await.len(), 5);
+
         let of_other = admin.with("Idempotency-Key: sale-1").ok("POST", BATCH, batch.clone()).await;
         assert_eq!(of_other["duplicate"], false);
         admin.ok("DELETE", &format!("{CHANNEL}?generation={generation}"), Value::Null).await;
     }
+
     assert_eq!(shop.send("POST", RAW, b"x").await.refusal(), "404 E2103");
     assert_eq!(shop.send("POST", "/v1/channels/other/raw", b"x").await.refusal(), "403 E2270");
 }
@@ -71,9 +76,10 @@ async fn a_repetition_gets_the_first_offsets_also_at_the_same_time_and_with_more
 async fn a_mistake_in_one_record_stores_no_other_and_leaves_the_key_unused() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
-    let (client, good) =
-        (served.client().with("Idempotency-Key: 1"), json!({ "partition": 0, "value": "x" }));
+    let client = served.client().with("Idempotency-Key: 1");
+    let good = json!({ "partition": 0, "value": "x" });
     create(&client, 2).await;
+
     for (bad, expected) in [
         (json!({ "key": "no value" }), "400 E2256"),
         (json!({ "value": { "text": "an object" } }), "400 E2256"),
@@ -84,6 +90,7 @@ async fn a_mistake_in_one_record_stores_no_other_and_leaves_the_key_unused() {
     ] {
         assert_eq!(client.json("POST", BATCH, json!({ "records": [good, bad] })).await.refusal(), expected);
     }
+
     assert_eq!(client.send("POST", &format!("{RAW}?generation=99"), b"x").await.refusal(), "409 E2105");
     for (page, expected) in [("Origin", "403 E2254"), ("Referer", "415 E2256")] {
         let form = client.with(&format!("{page}: https://evil.example\r\nContent-Type: text/plain"));
@@ -98,9 +105,11 @@ async fn a_mistake_in_one_record_stores_no_other_and_leaves_the_key_unused() {
 async fn parallel_appends_of_all_routes_share_the_quota_of_their_user() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
-    let (admin, shop) = (served.client(), writer(&served, "shop").await);
+    let admin = served.client();
+    let shop = writer(&served, "shop").await;
     create(&admin, 1).await;
     admin.ok("PUT", "/v1/quotas", json!({ "user": "shop", "producer_byte_rate": 4000 })).await;
+
     let record = json!({ "value": "x".repeat(1000) });
     let requests = [
         (BATCH, json!({ "records": [record] })),
@@ -108,6 +117,7 @@ async fn parallel_appends_of_all_routes_share_the_quota_of_their_user() {
         ("/v1/channels/sales/records", record),
     ];
     shop.read("/v1/session").await;
+
     let began = tokio::time::Instant::now();
     join_all(requests.iter().cycle().take(9).map(|(path, body)| shop.ok("POST", path, body.clone()))).await;
     assert!(began.elapsed() >= Duration::from_secs(2), "the last one waits until eight are paid");
@@ -118,13 +128,16 @@ async fn the_large_bodies_of_one_user_leave_memory_for_those_of_others() {
     let node = TestNode::start().await;
     let broker = node.broker(Limits { memory: MemoryLimit::new(0), ..LIMITS });
     let served = Served::start(broker, "127.0.0.1", AdminSettings::default());
-    let (eve, shop) = (writer(&served, "eve").await, writer(&served, "shop").await);
+    let eve = writer(&served, "eve").await;
+    let shop = writer(&served, "shop").await;
     let mut open = Vec::new();
+
     for (client, bytes, expected) in
         [(&eve, BODY_BYTES_MAX, "100"), (&eve, BODY_BYTES_MAX, "429"), (&shop, 1 << 20, "100")]
     {
         let announced = client.with(&format!("Expect: 100-continue\r\nContent-Length: {bytes}"));
-        let (mut socket, mut status) = (announced.begin("POST", RAW).await, [0; 12]);
+        let mut socket = announced.begin("POST", RAW).await;
+        let mut status = [0; 12];
         socket.read_exact(&mut status).await.unwrap();
         assert_eq!(String::from_utf8_lossy(&status), format!("HTTP/1.1 {expected}"));
         open.push(socket);
@@ -164,10 +177,12 @@ async fn a_condition_that_is_not_clear_stores_nothing() {
         let answer = client.with(&format!("If-Match: {tag}")).send("POST", &raw, b"x").await;
         assert_eq!(answer.refusal(), "400 E2185", "{tag}");
     }
+
     let at_start = client.with("If-Match: 0");
     assert_eq!(at_start.with("If-Match: 1").send("POST", &raw, b"x").await.refusal(), "400 E2185");
     assert_eq!(at_start.send("POST", &format!("{RAW}?key=id"), b"x").await.refusal(), "400 E2185");
     assert_eq!(client.with("If-None-Match: *").send("POST", &raw, b"x").await.refusal(), "400 E2185");
+
     let outdated = client.with(&format!("If-Match: \"{deleted}:0\""));
     assert_eq!(outdated.send("POST", &raw, b"x").await.refusal(), "409 E2105");
     assert_eq!(

@@ -30,8 +30,8 @@ impl Shop {
         let served = Served::local(&node);
         let rules = [("read", "channel:orders"), ("read", "group:billing"), ("read", "group:mailer")];
         served.set_user("shop", "secret", &rules).await;
-        let (client, logs) =
-            (served.client().logged_in("shop", "secret").await, create(&served, "orders", 2).await);
+        let client = served.client().logged_in("shop", "secret").await;
+        let logs = create(&served, "orders", 2).await;
         Self { served, client, logs, _node: node }
     }
 
@@ -98,6 +98,7 @@ impl Events {
         while found == "position" {
             found = self.line("event: ").await.unwrap();
         }
+
         let data = self.line("data: ").await.unwrap();
         assert_eq!(found, name, "{data}");
         serde_json::from_str(&data).unwrap()
@@ -113,10 +114,12 @@ impl Events {
 /// The step of the test of all routes.
 pub(super) async fn use_each_route(served: &Served, client: &Client) {
     let generation = create(served, "tasks", 1).await[0].generation;
-    let (offsets, queue) = ("/v1/groups/readers/offsets/tasks", "/v1/share-groups/workers/channels/tasks");
+    let offsets = "/v1/groups/readers/offsets/tasks";
+    let queue = "/v1/share-groups/workers/channels/tasks";
     let committed = json!({ "generation": generation, "offsets": [{ "partition": 0, "offset": 0 }] });
     client.ok("PUT", offsets, committed.clone()).await;
     assert_eq!(client.read(offsets).await, committed);
+
     client.ok("PUT", queue, Value::Null).await;
     client.ok("POST", &format!("{queue}/take"), Value::Null).await;
     client.ok("POST", &format!("{queue}/acknowledge"), json!({ "receipts": [] })).await;
@@ -137,6 +140,7 @@ async fn a_stream_resumes_and_reports_what_it_cannot_deliver() {
     shop.served.broker.channels().trim(shop.logs[1], Offset(3)).await.unwrap();
     let mut events = Events::open(&resuming, &latest).await;
     shop.append(1, &["d"]).await;
+
     let gap = events.expect("gap").await;
     assert_eq!([&gap["partition"], &gap["start"], &gap["end"]], [1, 2, 3]);
     events.record("c").await;
@@ -155,8 +159,8 @@ async fn a_stream_resumes_and_reports_what_it_cannot_deliver() {
 #[tokio::test]
 async fn a_stream_ends_with_its_permission_and_with_its_node() {
     let shop = Shop::start().await;
-    let (mut events, rule) =
-        (Events::open(&shop.client, EVENTS).await, acl("user:shop", "read", "channel:orders"));
+    let mut events = Events::open(&shop.client, EVENTS).await;
+    let rule = acl("user:shop", "read", "channel:orders");
     change_access(&shop.served.broker, AccessRequest::Withdraw(rule.clone())).await;
     shop.append(0, &["secret"]).await;
     let failure = events.expect("failure").await;
@@ -172,15 +176,18 @@ async fn a_stream_ends_with_its_permission_and_with_its_node() {
 #[tokio::test]
 async fn a_reader_waits_commits_and_continues_at_the_offsets_of_its_group() {
     let mut shop = Shop::start().await;
-    let (client, next) = (shop.client.clone(), format!("{RECORDS}?group=billing&wait_ms=30000&count=1"));
+    let client = shop.client.clone();
+    let next = format!("{RECORDS}?group=billing&wait_ms=30000&count=1");
     let later = async {
         assert!(values(&client.read(&format!("{RECORDS}?wait_ms=100")).await).is_empty());
         shop.append(0, &["a", "b"]).await;
     };
     let (page, ()) = tokio::join!(client.read(&next), Box::pin(later));
+
     assert_eq!(values(&page), ["a"]);
     let commit = |page: &Value| json!({ "position": page["position"] });
     client.ok("PUT", OFFSETS, commit(&page)).await;
+
     let page = client.read(&next).await;
     assert_eq!(values(&page), ["b"]);
     client.ok("PUT", OFFSETS, commit(&page)).await;
@@ -205,9 +212,11 @@ async fn only_the_receipt_of_the_last_delivery_decides_about_a_job() {
     assert_eq!(shop.client.send("POST", &format!("{QUEUE}/take"), b"").await.refusal(), "404 E2258");
     assert_eq!(shop.client.send("PUT", "/v1/share-groups/other/channels/orders", b"").await.status, 403);
     shop.client.ok("PUT", QUEUE, Value::Null).await;
+
     let first = &shop.take("").await[0];
     assert_eq!(shop.acknowledge("extend", &[first]).await, "204");
     assert_eq!(shop.acknowledge("release", &[first]).await, "204");
+
     let second = &shop.take("wait_ms=30000").await[0];
     assert_eq!((&second["record"]["value"]["text"], &second["deliveries"]), (&json!("a"), &json!(2)));
     assert_eq!(shop.acknowledge("accept", &[first]).await, "409 E2430");
@@ -215,6 +224,7 @@ async fn only_the_receipt_of_the_last_delivery_decides_about_a_job() {
     for _repeated in 0..2 {
         assert_eq!(shop.acknowledge("accept", &[second]).await, "204");
     }
+
     for action in ["release", "reject", "extend"] {
         assert_eq!(shop.acknowledge(action, &[first]).await, "409 E2430", "{action}");
     }
@@ -265,7 +275,8 @@ async fn a_new_group_gets_no_job_of_an_open_transaction() {
 
 #[tokio::test]
 async fn jobs_and_streams_share_the_quota_for_reading() {
-    let (shop, large) = (Shop::start().await, "x".repeat(500_000));
+    let shop = Shop::start().await;
+    let large = "x".repeat(500_000);
     shop.client.ok("PUT", QUEUE, Value::Null).await;
     shop.append(0, &[&large, "small"]).await;
     set_quota(&shop.served.broker, "shop", Rates { produce: None, consume: Some(1024) }).await;
@@ -308,11 +319,14 @@ async fn a_reader_with_conditions_commits_what_it_has_passed() {
 async fn one_user_gets_only_a_share_of_the_streams_and_waiting_requests() {
     let shop = Shop::start().await;
     shop.served.set_user("ops", "secret", &[("describe", "cluster")]).await;
-    let (live, waiting, mut streams) = ("/console/live/overview", format!("{RECORDS}?wait_ms=1"), Vec::new());
+    let live = "/console/live/overview";
+    let waiting = format!("{RECORDS}?wait_ms=1");
+    let mut streams = Vec::new();
     shop.client.read(&waiting).await;
     for _ in 0..PLACES_MAX * 3 / 4 {
         streams.push(Events::open(&shop.client, live).await);
     }
+
     for path in [&waiting, live, EVENTS] {
         assert_eq!(shop.client.get(path).await.refusal(), "429 E2260", "{path}");
     }

@@ -30,6 +30,7 @@ async fn a_page_of_another_site_can_only_link_to_the_node() {
         let answer = client.with(header).send("POST", "/v1/channels", ORDERS.as_bytes()).await;
         assert_eq!(answer.refusal(), "403 E2254", "{header}");
     }
+
     let form = served.client().with("Content-Type: text/plain");
     assert_eq!(form.send("POST", "/v1/channels", ORDERS.as_bytes()).await.refusal(), "415 E2256");
     let preflight = client.with("Origin: https://evil.example").send("OPTIONS", "/v1/channels", b"").await;
@@ -44,6 +45,7 @@ async fn a_page_of_another_site_can_only_link_to_the_node() {
         link.status == 200 && policy.starts_with("default-src 'none'") && !policy.contains("unsafe"),
         "{link:?}"
     );
+
     let own = client.with(&format!("Origin: http://{}", served.address));
     assert_eq!(own.send("POST", "/v1/channels", ORDERS.as_bytes()).await.status, 201);
 }
@@ -53,6 +55,7 @@ async fn a_form_works_once_and_only_for_the_login_that_has_loaded_it() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
     served.set_user("alice", "secret", &[]).await;
+
     let anonymous = served.client();
     let alice = anonymous.logged_in("alice", "secret").await;
     for (owner, other) in [(&alice, &anonymous), (&anonymous, &alice)] {
@@ -62,6 +65,7 @@ async fn a_form_works_once_and_only_for_the_login_that_has_loaded_it() {
         for (client, token) in [(other, token.as_str()), (owner, ""), (owner, "0.forged")] {
             assert_eq!(send(client, token).await.refusal(), "403 E2255", "{token}");
         }
+
         let mut statuses: Vec<_> = join_all([send(owner, &token), send(owner, &token)]).await;
         statuses.sort_by_key(|answer| answer.status);
         assert_eq!((statuses[0].status, statuses[1].status), (200, 403), "a double click");
@@ -118,14 +122,17 @@ async fn a_huge_request_is_refused_whether_or_not_it_announces_its_length() {
     let client = served.client().with("Content-Type: application/json");
     let huge = format!("{ORDERS}{}", " ".repeat(BODY_BYTES_MAX));
     assert_eq!(client.send("POST", "/v1/channels", huge.as_bytes()).await.refusal(), "413 E2257");
+
     let mut chunked = client.with("Transfer-Encoding: chunked").begin("POST", "/v1/channels").await;
     chunked.write_all(format!("{:x}\r\n{huge}\r\n0\r\n\r\n", huge.len()).as_bytes()).await.unwrap();
     assert_eq!(read(chunked).await.refusal(), "413 E2257");
+
     let announced = client
         .with("Expect: 100-continue\r\nContent-Length: 99999999999")
         .begin("POST", "/v1/channels")
         .await;
     assert_eq!(read(announced).await.refusal(), "413 E2257");
+
     let local = Served::local(&node);
     assert_eq!(local.client().send("POST", "/test/form", &[0; 100_000]).await.refusal(), "401 E2250");
     assert!(served.channel_names().is_empty());
@@ -157,13 +164,16 @@ async fn a_flood_of_logins_is_refused_and_spares_sessions_and_health_checks() {
 #[tokio::test]
 async fn streams_that_nobody_reads_are_limited_and_delay_neither_a_health_check_nor_a_stop() {
     let served = serve();
-    let (client, mut streams) = (served.client(), Vec::new());
+    let client = served.client();
+    let mut streams = Vec::new();
     for _ in 0..PLACES_MAX * 3 / 4 {
-        let (mut stream, mut status) = (client.begin("GET", "/test/stream").await, [0; 12]);
+        let mut stream = client.begin("GET", "/test/stream").await;
+        let mut status = [0; 12];
         stream.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");
         streams.push(stream);
     }
+
     // A stream that is accepted never ends.
     let refused = timeout(PROMPTLY, client.get("/test/stream")).await.unwrap();
     assert_eq!(refused.refusal(), "429 E2260");
@@ -176,10 +186,12 @@ async fn a_flood_of_connections_does_not_close_an_open_stream() {
     let served = serve();
     let mut stream = served.client().begin("GET", "/test/stream").await;
     stream.read_exact(&mut [0; 12]).await.unwrap();
+
     let mut silent = Vec::new();
     for _ in 0..CONNECTIONS_MAX + 10 {
         silent.push(TcpStream::connect(served.address).await.unwrap());
     }
+
     is_alive(&served).await;
     // More than the buffers of the sockets can have.
     let bytes = 64 << 20;
@@ -197,8 +209,10 @@ async fn a_change_is_completed_after_its_client_has_gone() {
         awaited.notified().await;
         steps.send("completed").await.unwrap();
     };
-    let (node, (listener, address)) = (TestNode::start().await, client::bound("127.0.0.1"));
-    let (broker, settings) = (node.broker(tidelog_broker::test_node::LIMITS), AdminSettings::default());
+    let node = TestNode::start().await;
+    let (listener, address) = client::bound("127.0.0.1");
+    let broker = node.broker(tidelog_broker::test_node::LIMITS);
+    let settings = AdminSettings::default();
     let routes = Router::new().route("/change", axum::routing::post(change));
     let _front_end =
         AdminFrontEnd::serve(clients(&broker), listener, settings, Purpose::Everything, routes).unwrap();

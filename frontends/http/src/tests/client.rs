@@ -108,6 +108,7 @@ impl Served {
         let tls = Some(HostCredentials::parse(&file(&pair.cert), &file(&pair.key), None).unwrap());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(authority.cert_pem().as_bytes()).unwrap()).unwrap();
+
         let config =
             rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
@@ -270,7 +271,8 @@ pub(super) async fn read(mut socket: Box<dyn Socket>) -> Answer {
 }
 
 fn is_for(route: &Route, method: &str, path: &str) -> bool {
-    let (wanted, found) = (route.path.split('/'), path.split('?').next().unwrap().split('/'));
+    let wanted = route.path.split('/');
+    let found = path.split('?').next().unwrap().split('/');
     let agrees =
         wanted.clone().zip(found.clone()).all(|(wanted, found)| wanted == found || wanted.starts_with('{'));
     route.method == method && wanted.count() == found.count() && agrees
@@ -286,6 +288,7 @@ fn check(route: &Route, answer: &Answer) {
         None if answer.status >= 400 => schema::of::<ErrorBody<'_>>(),
         None => panic!("{} has no status {}", route.operation, answer.status),
     };
+
     assert_eq!(answer.header("content-type"), Some("application/json"), "{answer:?}");
     let strict = schema::strict(describe, schema::for_answers());
     assert_eq!(schema::check(&strict, &parsed(answer), route.operation), Ok(()), "{}", answer.body);

@@ -70,6 +70,7 @@ async fn events_until(stream: &mut Box<dyn Socket>, wanted: &str) -> String {
             assert!(stream.read_buf(&mut bytes).await.unwrap() > 0, "the stream has ended");
         }
     };
+
     let found = tokio::time::timeout(Duration::from_secs(30), read).await;
     let text = String::from_utf8(bytes).unwrap();
     assert!(found.is_ok(), "no {wanted} in {text}");
@@ -88,14 +89,18 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
         )
         .await;
     served.set_user("<img>", "secret", &[("read", &format!("group:{HOSTILE}"))]).await;
+
     let log = create(&served, "orders", 2).await[0];
     served.broker.records().produce(log, batch_of(&[HOSTILE])).await.unwrap();
     commit(&served, HOSTILE, log, 0).await;
     served.broker.queues().subscribe(&format!("{HOSTILE}2"), "orders", Vec::new()).await.unwrap();
     begin_transaction(&served.broker, HOSTILE, "orders", "open").await;
-    let (client, hostile) = (served.client().logged_in("ops", "secret").await, encoded(HOSTILE));
+
+    let client = served.client().logged_in("ops", "secret").await;
+    let hostile = encoded(HOSTILE);
     let quota = [("new_client_id", HOSTILE), ("producer_byte_rate", "1000")];
     assert_eq!(submit(&client, "/console/set-quota", &quota).await.status, 303);
+
     let plain =
         "overview events channels create-channel set-user allow set-quota repairs backups login logout";
     let of_channel = ["channel", "configure-channel", "delete-channel", "produce"];
@@ -119,20 +124,24 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
         format!("remove-quota?client_id={hostile}"),
         format!("withdraw?principal=user:%3cimg%3e&resource=group:{hostile}"),
     ];
+
     for (page, has_hostile) in harmless.map(|page| (page, false)).chain(with_hostile.map(|page| (page, true)))
     {
         let answer = client.with(&format!("User-Agent: {HOSTILE}")).get(&format!("/console/{page}")).await;
         assert_eq!(answer.status, 200, "{page}: {}", answer.body);
         assert!(answer.body.contains("data-level=\"healthy\""), "{page}: {}", answer.body);
+
         let policy = answer.header("content-security-policy").unwrap();
         assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
         let main = between(&answer.body, "<main", "</main>");
         for forbidden in ["<img", "<script", " style=", "\u{202e}<"] {
             assert!(!main.contains(forbidden), "{page} has {forbidden}: {main}");
         }
+
         let marked = "onerror=alert(1)&gt;<span class=\"mark\">U+202E</span>";
         assert!(!has_hostile || main.contains(marked), "{page}: {main}");
     }
+
     for page in
         ["nothing", "channel?name=gone", "acknowledge?loss=7", "record?name=orders&partition=0&offset=9"]
     {
@@ -174,6 +183,7 @@ async fn a_form_works_once_and_keeps_what_was_typed_after_an_error() {
         post(&client, &form).await.header("location"),
         Some("/console/channel?name=orders&done=created")
     );
+
     let unconfirmed =
         submit(&client, "/console/delete-channel?name=orders", &[("confirmation", "order")]).await;
     assert_eq!((unconfirmed.status, served.channel_names().len()), (400, 1));
@@ -186,6 +196,7 @@ async fn a_form_works_once_and_keeps_what_was_typed_after_an_error() {
         let answer = post(&client, &form).await;
         assert_eq!((answer.status, answer.body.contains("E2255")), (403, true), "{}", answer.body);
     }
+
     create(&served, "orders", 1).await;
     assert_eq!(post(&client, &deletion).await.status, 409, "an old form hit the new channel");
 }
@@ -195,6 +206,7 @@ async fn settings_change_only_after_a_review_and_only_where_they_were_edited() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
     served.set_user("ops", "secret", &[("all", "channel:*")]).await;
+
     let client = served.client().logged_in("ops", "secret").await;
     create(&served, "orders", 1).await;
     let value = |name: &str| {
@@ -208,6 +220,7 @@ async fn settings_change_only_after_a_review_and_only_where_they_were_edited() {
             .unwrap()
             .value
     };
+
     let old_form = client.get("/console/configure-channel?name=orders").await;
     let review = submit(&client, "/console/configure-channel?name=orders", &[("segment.ms", "70000")]).await;
     assert_eq!((review.status, value("segment.ms").as_str()), (200, "-1"));
@@ -223,11 +236,14 @@ async fn records_need_a_login_which_leads_back_and_never_to_another_site() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
+
     let log = create(&served, "orders", 1).await[0];
     served.broker.records().produce(log, batch_of(&["private"])).await.unwrap();
-    let (client, records) = (served.client(), "/console/records?name=orders");
+    let client = served.client();
+    let records = "/console/records?name=orders";
     let asked = client.get(records).await;
     assert_eq!((asked.status, asked.body.contains("private")), (401, false));
+
     let mut tail = client.begin_events("/console/live/records?name=orders&follow=on").await;
     assert!(!events_until(&mut tail, "E2250").await.contains("private"));
 
@@ -236,6 +252,7 @@ async fn records_need_a_login_which_leads_back_and_never_to_another_site() {
     let right = [("user", "ops"), ("password", "secret")];
     let answer = post(&client, &filled(&wrong, &right)).await;
     assert_eq!(answer.header("location"), Some(records), "{answer:?}");
+
     let client = client.with(&format!("Cookie: {}", answer.cookie.unwrap().split(';').next().unwrap()));
     assert!(client.get(records).await.body.contains("private"));
     assert_eq!(
@@ -249,6 +266,7 @@ async fn pages_of_several_partitions_show_each_record_once() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
+
     let mut expected = BTreeSet::new();
     for log in create(&served, "orders", 3).await {
         let values: Vec<String> = (0..45).map(|number| format!("v{}-{number}", log.partition)).collect();
@@ -260,8 +278,10 @@ async fn pages_of_several_partitions_show_each_record_once() {
             .unwrap();
         expected.extend(values);
     }
+
     let client = served.client().logged_in("ops", "secret").await;
-    let (mut next, mut shown) = (Some("/console/records?name=orders&from=earliest".to_owned()), Vec::new());
+    let mut next = Some("/console/records?name=orders&from=earliest".to_owned());
+    let mut shown = Vec::new();
     for _ in 0..3 {
         let page = client.get(&next.unwrap()).await.body;
         shown.extend(
@@ -271,6 +291,7 @@ async fn pages_of_several_partitions_show_each_record_once() {
             .split_once("\">Later<")
             .map(|(before, _)| before.rsplit('"').next().unwrap().replace("&amp;", "&"));
     }
+
     shown.sort();
     assert_eq!((shown, next), (expected.into_iter().collect(), None));
 }
@@ -281,6 +302,7 @@ async fn a_stream_sends_only_changes_and_shares_nothing_between_users() {
     let served = Served::local(&node);
     served.set_user("eve", "secret", &[("describe", "channel:public")]).await;
     create(&served, "orders", 1).await;
+
     let mut all = served.client().begin_events("/console/live/channels").await;
     events_until(&mut all, "name=orders").await;
     let mut limited =
@@ -296,11 +318,13 @@ async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
+
     let log = create(&served, "orders", 1).await[0];
     served.broker.records().produce(log, batch_of(&["early"])).await.unwrap();
     let client = served.client().logged_in("ops", "secret").await;
     let page = client.get("/console/records?name=orders&follow=on").await.body;
     served.broker.records().produce(log, batch_of(&["missed\n\ndata: forged"])).await.unwrap();
+
     let address =
         format!("/console/live/records?name=orders&follow=on&at={}", between(&page, "data-cursor=\"", "\""));
     let mut tail = client.begin_events(&address).await;
@@ -317,12 +341,14 @@ async fn the_records_of_an_open_transaction_appear_only_on_request() {
     let served = Served::anonymous(&node);
     create(&served, "orders", 1).await;
     begin_transaction(&served.broker, "billing", "orders", "undecided").await;
+
     let client = served.client();
     assert!(!client.get("/console/records?name=orders").await.body.contains("undecided"));
     let held = client.get("/console/transactions").await.body;
     let records =
         format!("/console/records{}", between(&held, "href=\"/console/records", "\"").replace("&amp;", "&"));
     assert!(client.get(&records).await.body.contains("undecided"), "{records}");
+
     let api = "/v1/channels/orders/partitions/0/records?offset=0";
     assert!(!client.get(api).await.body.contains("undecided"));
     assert!(client.get(&format!("{api}&isolation=uncommitted")).await.body.contains("\"high_watermark\":1"));
@@ -336,7 +362,8 @@ async fn a_search_reads_all_partitions_and_its_token_fits_no_other_search_or_gen
     let served = Served::anonymous(&node);
     let log = create(&served, "orders", 24).await[21];
     served.broker.records().produce(log, batch_of(&["paid-in-full", "open", "paid-late"])).await.unwrap();
-    let (client, api) = (served.client(), "/v1/channels/orders/records");
+    let client = served.client();
+    let api = "/v1/channels/orders/records";
     assert!(client.get("/console/records?name=orders&search=paid").await.body.contains("paid-in-full"));
 
     let first = client.read(&format!("{api}?text=paid&last=1")).await;
@@ -345,6 +372,7 @@ async fn a_search_reads_all_partitions_and_its_token_fits_no_other_search_or_gen
     let second = client.read(&next).await;
     assert_eq!(json!([second["records"][0]["offset"], second["complete"]]), json!([0, true]));
     assert_eq!(client.get(&format!("{next}&key=other")).await.status, 400);
+
     served.broker.channels().delete_channel("orders", None).await.unwrap();
     create(&served, "orders", 1).await;
     assert!(client.get(&next).await.body.contains("E2105"));

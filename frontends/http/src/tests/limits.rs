@@ -17,6 +17,7 @@ async fn with_two_users(node: &TestNode) -> (Served, Client, Client) {
     for user in ["shop", "billing"] {
         served.set_user(user, "secret", &[("read", "channel:orders"), ("write", "channel:orders")]).await;
     }
+
     let shop = served.client().basic("shop", "secret");
     let billing = served.client().basic("billing", "secret");
     (served, shop, billing)
@@ -44,6 +45,7 @@ async fn the_wrong_password_of_one_user_locks_out_no_other_one_at_the_same_addre
     let node = TestNode::start().await;
     let (served, _, billing) = with_two_users(&node).await;
     create(&served, "orders", 1).await;
+
     let clients = clients(&served.broker);
     let proxy = served.address.ip();
     // A failed attempt keeps its place as one that is under way does.
@@ -72,6 +74,7 @@ async fn a_burst_of_one_user_gets_a_status_and_cuts_no_upload_of_another_one() {
     let (served, shop, billing) = with_two_users(&node).await;
     create(&served, "orders", 1).await;
     shop.read(RECORDS).await;
+
     let begin_upload = async |client: &Client| {
         let announced = client.with("Content-Length: 1\r\nExpect: 100-continue");
         let mut socket = announced.begin("POST", "/v1/channels/orders/raw").await;
@@ -93,6 +96,7 @@ async fn a_burst_of_one_user_gets_a_status_and_cuts_no_upload_of_another_one() {
     for _ in 0..CONNECTIONS_MAX {
         silent.push(TcpStream::connect(served.address).await.unwrap());
     }
+
     // The node has accepted all of them before it answers this one.
     served.client().read("/healthz").await;
     upload.write_all(b"x").await.unwrap();
@@ -109,6 +113,7 @@ async fn pages_become_smaller_while_the_answers_of_their_user_are_unread() {
     for _ in 0..20 {
         served.broker.records().produce(log, batch_of(&[value.as_str(); 5])).await.unwrap();
     }
+
     let clients = clients(&served.broker);
     let from = served.address;
     let read_page = async |login: &tidelog_server::session::Login| {

@@ -24,7 +24,8 @@ fn path(route: &Route) -> String {
 #[tokio::test]
 async fn beyond_loopback_everything_but_the_health_check_needs_tls_and_a_login() {
     let node = TestNode::start().await;
-    let (broker, settings) = (node.broker(LIMITS), AdminSettings::default());
+    let broker = node.broker(LIMITS);
+    let settings = AdminSettings::default();
     let without_tls = AdminFrontEnd::serve(
         clients(&broker),
         client::bound("0.0.0.0").0,
@@ -32,15 +33,18 @@ async fn beyond_loopback_everything_but_the_health_check_needs_tls_and_a_login()
         Purpose::Everything,
         Router::new(),
     );
+
     assert!(without_tls.is_err());
     let served = Served::open(&node);
     served.set_user("alice", "secret", &[("describe", "cluster")]).await;
+
     let caller = served.client();
     for route in ROUTES.iter().filter(|route| !matches!(route.operation, "alive" | "log_in")) {
         let answer = caller.json(route.method, &path(route), json!({})).await;
         assert_eq!(answer.refusal(), "401 E2250", "{}", route.operation);
         assert!(answer.header("www-authenticate").is_some());
     }
+
     caller.read("/healthz").await;
     caller.basic("alice", "secret").read("/metrics").await;
     let login = caller.json("POST", "/v1/session", json!({ "user": "alice", "password": "secret" })).await;
@@ -71,6 +75,7 @@ async fn on_loopback_only_records_changes_and_users_need_a_login() {
         ]
         .iter()
         .any(|end| route.path.ends_with(end));
+
         let needs_login = route.method != "GET" || is_private;
         assert_eq!(route.needs == Needs::Acting, needs_login, "{}", route.operation);
         let answer = served.client().json(route.method, &path(route), json!({})).await;
@@ -85,12 +90,14 @@ async fn an_anonymous_caller_has_the_permissions_of_an_anonymous_kafka_client() 
     let effects = tidelog_broker::Effects::system();
     let broker = Arc::new(Broker::new(NodeId(0), LIMITS, BTreeSet::new(), Arc::default(), effects));
     broker.attach(node.handle());
+
     let served = Served::start(
         broker,
         "127.0.0.1",
         AdminSettings { has_anonymous_clients: true, ..AdminSettings::default() },
     );
     change_access(&served.broker, AccessRequest::Allow(acl("anonymous", "create", "channel:orders"))).await;
+
     let client = served.client();
     client.ok("POST", "/v1/channels", orders()).await;
     client.read("/v1/channels/orders").await;
@@ -102,10 +109,12 @@ async fn a_wrong_password_is_answered_like_an_unknown_user_and_changes_nothing()
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
     served.set_user("alice", "secret", &[("all", "cluster")]).await;
+
     let client = served.client();
     client.basic("alice", "secret").read("/v1/users").await;
     let wrong = client.basic("alice", "guess").json("POST", "/v1/channels", orders()).await;
     assert_eq!(wrong.refusal(), "401 E2251", "and not the permissions of an anonymous caller");
+
     let unknown = client.json("POST", "/v1/session", json!({ "user": "bob", "password": "secret" })).await;
     assert_eq!((&unknown.body, unknown.cookie), (&wrong.body, None));
     assert_eq!(client.with("Authorization: Basic !").get("/v1/users").await.refusal(), "401 E2250");
@@ -118,11 +127,13 @@ async fn a_missing_permission_is_named_and_changes_nothing() {
     let served = Served::anonymous(&node);
     let generation = served.client().ok("POST", "/v1/channels", orders()).await["generation"].clone();
     served.set_user("eve", "secret", &[("describe", "channel:orders")]).await;
+
     let eve = served.client().basic("eve", "secret");
     assert_eq!(eve.read("/v1/channels/orders").await["settings"], Value::Null);
     let rule = json!({ "principal": "user:eve", "operations": ["all"], "resource": "cluster" });
     let step = json!({ "channel": "orders", "generation": generation, "partition": 0, "to": 0 });
     let delete = format!("/v1/channels/orders?generation={generation}");
+
     for (method, path, body) in [
         ("POST", "/v1/channels", json!({ "name": "other", "partitions": 1 })),
         ("PATCH", "/v1/channels/orders", json!({ "generation": generation, "partitions": 2 })),
@@ -136,6 +147,7 @@ async fn a_missing_permission_is_named_and_changes_nothing() {
     ] {
         assert_eq!(eve.json(method, path, body).await.refusal(), "403 E2270", "{method} {path}");
     }
+
     for path in [
         "channels/orders/partitions/0/records",
         "channels/orders/replicas",
@@ -147,6 +159,7 @@ async fn a_missing_permission_is_named_and_changes_nothing() {
     ] {
         assert_eq!(eve.get(&format!("/v1/{path}")).await.refusal(), "403 E2270", "{path}");
     }
+
     assert!(eve.get("/metrics").await.body.contains("user:eve has no permission to describe cluster"));
     let logs = served.client().read("/v1/cluster").await["logs"].clone();
     assert_eq!((logs.as_array().unwrap().len(), &logs[0]["end"]), (1, &json!(0)));
@@ -191,8 +204,9 @@ async fn a_new_password_and_a_removal_end_sessions_and_their_streams() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     served.set_user("alice", "old", &[("describe", "cluster")]).await;
-    let (browser, program) =
-        (served.client().logged_in("alice", "old").await, served.client().basic("alice", "old"));
+
+    let browser = served.client().logged_in("alice", "old").await;
+    let program = served.client().basic("alice", "old");
     browser.read("/v1/users").await;
     program.read("/v1/users").await;
     let mut stream = browser.begin("GET", "/test/stream").await;
@@ -216,6 +230,7 @@ async fn many_logins_of_one_user_end_only_the_oldest_of_this_user() {
         served.set_user(user, "secret", &[]).await;
         first.push(served.client().logged_in(user, "secret").await);
     }
+
     for _ in 0..LOGINS_PER_USER_MAX {
         served.client().logged_in("bob", "secret").await;
     }
@@ -228,8 +243,11 @@ async fn a_session_expires() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     served.set_user("alice", "secret", &[]).await;
+
     let logins = Logins::lasting(clients(&served.broker), Duration::from_millis(1)).unwrap();
-    let (from, user, password) = (served.address.ip(), "alice".to_owned(), "secret".to_owned());
+    let from = served.address.ip();
+    let user = "alice".to_owned();
+    let password = "secret".to_owned();
     let secret = logins.log_in(from, user, password).await.unwrap();
     if let Some(session) = logins.of_browser(&secret) {
         session.ended().await;
@@ -242,6 +260,7 @@ async fn the_readers_of_a_channel_name_users_only_after_a_login() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     served.set_user("ops", "secret", &[("describe", "cluster"), ("describe", "channel:*")]).await;
+
     let generation = console::create(&served, "orders", 1).await[0].generation;
     let http = tidelog_messages::protocol::ClientProtocol::Http;
     let reader = served.broker.list_connection(http, ([10, 0, 0, 7], 1).into());

@@ -28,6 +28,7 @@ async fn channels_and_records(client: &Client) {
     let change =
         json!({ "generation": generation, "partitions": 3, "settings": { "retention.ms": "86400000" } });
     client.ok("PATCH", ORDERS, change).await;
+
     let channel = client.read(ORDERS).await;
     let retention =
         channel["settings"].as_array().unwrap().iter().find(|setting| setting["name"] == "retention.ms");
@@ -38,6 +39,7 @@ async fn channels_and_records(client: &Client) {
     let record = json!({ "generation": generation, "encoding": "base64", "key": "aWQ=", "value": null, "headers": headers });
     let partition = client.ok("POST", &format!("{ORDERS}/records"), record).await["partition"].clone();
     assert_eq!(partition, partition_of(b"id", 3).get(), "as Kafka's clients choose it");
+
     let records = format!("{ORDERS}/partitions/{partition}/records");
     let found = &client.read(&format!("{records}?search=id&time=0")).await["records"][0];
     assert_eq!((&found["key"]["text"], &found["value"]), (&json!("id"), &NONE));
@@ -54,6 +56,7 @@ async fn channels_and_records(client: &Client) {
         "one replica proves nothing"
     );
     assert!(compared["replicas"][0]["chain"].is_string(), "{compared}");
+
     client
         .ok(
             "POST",
@@ -95,6 +98,7 @@ async fn balance(client: &Client) {
     for replicas in [2, 3] {
         assert_eq!(client.json("PUT", path, change(replicas)).await.status, 400, "{replicas} replicas");
     }
+
     client.ok("PUT", path, change(1)).await;
     assert_eq!(client.read(path).await["replicas"], 1);
 }
@@ -106,11 +110,13 @@ async fn consumer_groups(client: &Client) {
     assert_eq!(client.get("/v1/groups/billing").await.refusal(), "404 E2258", "a preview changes nothing");
     produce(client, &generation, "after the preview").await;
     client.ok("POST", "/v1/groups/billing/reset", preview.clone()).await;
+
     let committed = client.read("/v1/groups/billing").await["partitions"][0]["committed"].as_u64().unwrap();
     assert_eq!(preview["partitions"][0]["to"], committed);
     let mut beyond = preview.clone();
     beyond["partitions"][0]["to"] = json!(99_999);
     assert_eq!(client.json("POST", "/v1/groups/billing/reset", beyond).await.refusal(), "400 E2256");
+
     for (to, offset) in
         [("earliest", committed - 1), ("time&at=0", committed - 1), ("offset&at=99", committed + 1)]
     {
@@ -120,6 +126,7 @@ async fn consumer_groups(client: &Client) {
             "{to}"
         );
     }
+
     assert_eq!(client.read("/v1/groups").await["groups"][0]["name"], "billing");
     assert_eq!(client.read(&format!("{ORDERS}/readers")).await["readers"][0]["lag"], 1);
     client.ok("DELETE", "/v1/groups/billing", NONE).await;
@@ -134,10 +141,12 @@ async fn users_and_permissions(client: &Client) {
     client.ok("POST", "/v1/permissions/allow", rule(json!(["read", "write"]))).await;
     client.ok("POST", "/v1/permissions/withdraw", rule(json!(["write"]))).await;
     assert_eq!(client.read("/v1/permissions").await["permissions"], json!([rule(json!(["read"]))]));
+
     client.ok("POST", "/v1/permissions/deny", rule(json!(["read", "delete"]))).await;
     client.ok("POST", "/v1/permissions/lift", rule(json!(["read"]))).await;
     let both = json!({ "permissions": [rule(json!(["read"]))], "denials": [rule(json!(["delete"]))] });
     assert_eq!(client.read("/v1/permissions").await, both);
+
     let alice = client.logged_in("alice", "secret").await;
     assert_eq!(alice.read("/v1/session").await["user"], "alice");
     let events = client.read("/v1/events").await;
@@ -146,6 +155,7 @@ async fn users_and_permissions(client: &Client) {
         "{events}"
     );
     assert!(!events.to_string().contains("secret"));
+
     alice.ok("DELETE", "/v1/session", NONE).await;
     assert_eq!(alice.read("/v1/session").await["user"], NONE);
     client.ok("DELETE", "/v1/users/alice", NONE).await;
@@ -181,11 +191,16 @@ async fn mirrors(served: &Served, node: &TestNode, client: &Client) {
     let sources = Arc::new(SourceFiles::new("no-sources".into()));
     tidelog_mirror::start(Arc::clone(&served.broker), node.handle(), sources);
     assert_eq!(client.get("/v1/mirrors/east").await.status, 404);
+
     // Only a restore creates a mirror without its source.
     let spec = MirrorSpec { topics: vec!["copied".to_owned()], ..MirrorSpec::default() };
-    let (name, cluster_id) = ("east".to_owned(), "other".to_owned());
-    let (channels, released, rules) = Default::default();
+    let name = "east".to_owned();
+    let cluster_id = "other".to_owned();
+    let channels = Default::default();
+    let released = Default::default();
+    let rules = Default::default();
     let restore = Box::new(MirrorRequest::Restore { name, spec, cluster_id, channels, released, rules });
+
     Box::pin(served.broker.call(Request::Mirror(restore), bytes::Bytes::new())).await.unwrap();
     client.ok("DELETE", "/v1/mirrors/east/pause", NONE).await;
     client.ok("PUT", "/v1/mirrors/east/pause", NONE).await;
@@ -209,6 +224,7 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     assert_eq!(client.read("/v1/share-groups").await["subscriptions"][0]["channel"], "jobs");
     assert_eq!(client.read("/v1/share-groups/mailer").await["queues"], json!([]));
     assert_eq!(client.read("/v1/share-groups/mailer/dead-letters").await["dead_letters"], json!([]));
+
     for action in ["retry", "discard"] {
         let path = format!("/v1/share-groups/mailer/dead-letters/{action}");
         assert_eq!(
@@ -216,16 +232,19 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
             json!({ "done": 0, "gone": 0 })
         );
     }
+
     applications::use_each_route(&served, &client).await;
     users_and_permissions(&client).await;
     quotas(&client).await;
     appends::raw_and_batch(&client).await;
     mirrors(&served, &node, &client).await;
+
     for path in
         ["/healthz", "/readyz", "/metrics", "/openapi.json", "/v1/cluster", "/v1/history", "/v1/backups"]
     {
         client.read(path).await;
     }
+
     let all: BTreeSet<_> = ROUTES.iter().map(|route| route.operation).collect();
     assert_eq!(*client.succeeded.lock().unwrap(), all);
 }
@@ -239,12 +258,14 @@ async fn an_old_request_never_hits_a_channel_that_was_created_again() {
     let preview = client.read("/v1/groups/billing/reset?to=latest&channel=orders").await;
     client.ok("DELETE", &format!("{ORDERS}?generation={old}"), NONE).await;
     produce(&client, &create(&client, 1).await, "new").await;
+
     let state = async || {
         let channel = client.read(ORDERS).await;
         let records = client.read(&format!("{ORDERS}/partitions/0/records")).await;
         (channel["settings"].clone(), channel["partitions"].clone(), records)
     };
     let before = state().await;
+
     for (method, path, body) in [
         ("PATCH", ORDERS.to_owned(), json!({ "generation": old, "settings": { "retention.ms": "1" } })),
         ("PATCH", ORDERS.to_owned(), json!({ "generation": old, "partitions": 5 })),
@@ -261,14 +282,19 @@ async fn an_old_request_never_hits_a_channel_that_was_created_again() {
 
 #[tokio::test]
 async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
-    let (node, store) = (TestNode::start().await, tempfile::tempdir().unwrap());
-    let (broker, url) = (node.broker(LIMITS), format!("file://{}", store.path().display()));
+    let node = TestNode::start().await;
+    let store = tempfile::tempdir().unwrap();
+    let broker = node.broker(LIMITS);
+    let url = format!("file://{}", store.path().display());
     let archive = Archive::new(
         remote::open(&url).unwrap(),
         ArchiveId { cluster: CLUSTER, origin: broker.origin().unwrap() },
     );
+
     for (name, created) in [("monday", 1), ("damaged", 2), ("friday", 5)] {
-        let (start, end, chain) = (Offset(3), Offset(10), Chain(1));
+        let start = Offset(3);
+        let end = Offset(10);
+        let chain = Chain(1);
         let log = BackupLog {
             channel: "orders".to_owned(),
             log: LogId::default(),
@@ -277,6 +303,7 @@ async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
             chain,
             segment_end: (end, chain),
         };
+
         let backup = Backup {
             keep_ms: None,
             created: TimestampMs(created),
@@ -287,6 +314,7 @@ async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
         };
         archive.store_backup(&name.parse().unwrap(), &backup).await.unwrap();
     }
+
     let objects = remote::open(&url).unwrap();
     let manifest =
         objects.list("").await.unwrap().into_iter().find(|object| object.name.contains("damaged")).unwrap();
@@ -302,6 +330,7 @@ async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
     let listed: Vec<_> = listed
         .map(|backup| json!([backup["name"], backup["state"], backup["contents"]["records"]]))
         .collect();
+
     assert_eq!(
         json!(listed),
         json!([["damaged", "damaged", null], ["friday", "complete", 7], ["monday", "complete", 7]])

@@ -13,23 +13,25 @@ use super::*;
 async fn a_caller_sees_the_queues_and_settings_that_its_permissions_allow() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
-    let (jobs, salaries) = (create(&served, "jobs", 2).await[1], create(&served, "salaries", 1).await[0]);
+    let jobs = create(&served, "jobs", 2).await[1];
+    let salaries = create(&served, "salaries", 1).await[0];
     served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
+
     for (group, channel, log) in
         [("mailer", "jobs", jobs), ("mailer", "salaries", salaries), ("payroll", "jobs", jobs)]
     {
         served.broker.queues().subscribe(group, channel, vec![(log, Offset(1))]).await.unwrap();
     }
+
     served.set_user("alice", "secret", &[("describe", "channel:jobs"), ("describe", "group:mailer")]).await;
     served.set_user("ops", "secret", &[("all", "channel:*"), ("all", "group:*")]).await;
-    let (alice, ops) = (
-        served.client().logged_in("alice", "secret").await,
-        served.client().logged_in("ops", "secret").await,
-    );
+    let alice = served.client().logged_in("alice", "secret").await;
+    let ops = served.client().logged_in("ops", "secret").await;
 
     let list = alice.read("/v1/share-groups").await;
     let [only] = &list["subscriptions"].as_array().unwrap()[..] else { panic!("{list}") };
     assert_eq!((&only["group"], &only["totals"]["ready"]), (&json!("mailer"), &json!(2)));
+
     let group = alice.read("/v1/share-groups/mailer").await;
     let queues: Vec<_> =
         group["queues"].as_array().unwrap().iter().map(|queue| &queue["state"]["ready"]).collect();
@@ -42,7 +44,8 @@ async fn a_caller_sees_the_queues_and_settings_that_its_permissions_allow() {
         [("groups", ["payroll", "salaries"]), ("share-group?name=mailer", ["share.order", "salaries"])]
     {
         let page = format!("/console/{page}");
-        let (hers, all) = (alice.get(&page).await.body, ops.get(&page).await.body);
+        let hers = alice.get(&page).await.body;
+        let all = ops.get(&page).await.body;
         assert!(hers.contains("jobs</a>") && hers.contains("<td class=\"number\">2</td>"), "{hers}");
         assert!(secrets.iter().all(|secret| all.contains(secret) && !hers.contains(secret)), "{hers}");
     }
@@ -58,7 +61,9 @@ async fn a_reader_of_a_share_group_and_of_its_channel_resets_it() {
     served.set_user("alice", "secret", &[("read", "channel:jobs"), ("read", "group:mailer")]).await;
     served.set_user("bob", "secret", &[("describe", "channel:jobs"), ("read", "group:mailer")]).await;
     served.set_user("eve", "secret", &[("read", "channel:jobs"), ("describe", "group:mailer")]).await;
-    let (alice, reset) = (served.client().logged_in("alice", "secret").await, "/v1/groups/mailer/reset");
+
+    let alice = served.client().logged_in("alice", "secret").await;
+    let reset = "/v1/groups/mailer/reset";
     let start = async || served.broker.queues().describe("mailer").await.unwrap().unwrap().queues[0].start;
 
     let preview = alice.read(&format!("{reset}?to=latest")).await;
@@ -81,7 +86,8 @@ async fn a_reader_of_a_share_group_and_of_its_channel_resets_it() {
 async fn the_console_shows_a_share_group_after_its_reset() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
-    let (jobs, client) = (create(&served, "jobs", 1).await[0], served.client());
+    let jobs = create(&served, "jobs", 1).await[0];
+    let client = served.client();
     served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
     served.broker.queues().subscribe("mailer", "jobs", vec![(jobs, Offset(1))]).await.unwrap();
 
@@ -111,7 +117,8 @@ async fn with_dead_letters(served: &Served) -> Vec<LogId> {
 
 /// The same for one more channel.
 async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
-    let (logs, queues) = (create(served, channel, 2).await, served.broker.queues());
+    let logs = create(served, channel, 2).await;
+    let queues = served.broker.queues();
     queues.subscribe("mailer", channel, vec![(logs[0], Offset::ZERO)]).await.unwrap();
     for &log in &logs {
         served.broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
@@ -123,6 +130,7 @@ async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
             wait_ms: 10_000,
             acknowledgements: Vec::new(),
         };
+
         let worker = Worker::with_token(queues.take_native(&request, &mut Unlimited).await.unwrap().0.holder);
         let reject = Acknowledgement { first: Offset::ZERO, last: Offset(1), kind: AcknowledgeType::Reject };
         let report = FailureReport {
@@ -132,6 +140,7 @@ async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
         };
         queues.acknowledge("mailer", &worker, log, vec![reject], Some(report)).await.unwrap();
     }
+
     eventually_async("the letters are written", async || {
         let group = queues.describe("mailer").await.unwrap().unwrap();
         group.queues.iter().all(|queue| queue.dead_letters >= 2)
@@ -147,17 +156,18 @@ async fn the_api_lists_dead_letters_in_pages_and_settles_them_as_far_as_permissi
     with_dead_letters(&served).await;
     served.set_user("alice", "secret", &[("read", "channel:jobs"), ("read", "group:mailer")]).await;
     served.set_user("ops", "secret", &[("all", "channel:*"), ("all", "group:*")]).await;
-    let (alice, ops) = (
-        served.client().logged_in("alice", "secret").await,
-        served.client().logged_in("ops", "secret").await,
-    );
-    let (retry, discard) = (format!("{LETTERS}/retry"), format!("{LETTERS}/discard"));
+
+    let alice = served.client().logged_in("alice", "secret").await;
+    let ops = served.client().logged_in("ops", "secret").await;
+    let retry = format!("{LETTERS}/retry");
+    let discard = format!("{LETTERS}/discard");
 
     let first = ops.read(&format!("{LETTERS}?count=3")).await;
     assert_eq!(
         first["dead_letters"][2]["report"],
         json!({ "message": "no address", "exit_code": 65, "output": HOSTILE })
     );
+
     let last = ops.read(&format!("{LETTERS}?channel=jobs&partition=1&offset=1")).await;
     assert_eq!((&last["dead_letters"][0]["record"], &last["next"]), (&first["next"], &Value::Null));
     assert_eq!(
@@ -165,13 +175,15 @@ async fn the_api_lists_dead_letters_in_pages_and_settles_them_as_far_as_permissi
         Value::Null,
         "she may not read the letters"
     );
+
     let page = served.client().get("/console/share-group?name=mailer").await;
     assert!(
         page.status == 200 && page.body.contains("E2250") && !page.body.contains("no address"),
         "{page:?}"
     );
 
-    let (one, all) = (json!({ "record": first["next"] }), json!({ "record": null }));
+    let one = json!({ "record": first["next"] });
+    let all = json!({ "record": null });
     assert_eq!(alice.json("POST", &discard, all.clone()).await.status, 403);
     assert_eq!(alice.ok("POST", &retry, one.clone()).await, json!({ "done": 1, "gone": 0 }));
     assert_eq!(alice.json("POST", &retry, one).await.refusal(), "404 E2258");
@@ -188,13 +200,15 @@ async fn the_api_lists_dead_letters_in_pages_and_settles_them_as_far_as_permissi
 async fn the_console_shows_the_output_of_dead_letters_as_text_and_discards_one_and_retries_all() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
-    let (generation, client) = (with_dead_letters(&served).await[0].generation.get(), served.client());
+    let generation = with_dead_letters(&served).await[0].generation.get();
+    let client = served.client();
 
     let page = client.get("/console/share-group?name=mailer").await.body;
     assert!(
         page.contains("no address") && page.contains("&lt;img src=x") && !page.contains("<img src=x"),
         "{page}"
     );
+
     let one =
         format!("/console/discard-dead-letters?name=mailer&channel=jobs&generation={generation}&partition=1");
     assert!(page.contains(&format!("{one}&offset=0").replace('&', "&amp;")), "{page}");
@@ -202,6 +216,7 @@ async fn the_console_shows_the_output_of_dead_letters_as_text_and_discards_one_a
     for form in [format!("{one}&offset=0"), "/console/retry-dead-letters?name=mailer".to_owned()] {
         assert_eq!(submit(&client, &form, &[]).await.status, 303);
     }
+
     let queues = served.broker.queues().describe("mailer").await.unwrap().unwrap().queues;
     let counts: Vec<_> =
         queues.iter().map(|queue| (queue.waiting, queue.discarded, queue.dead_letters)).collect();

@@ -41,14 +41,18 @@ const DEFAULT: i8 = 5;
 const OF_GROUP: i8 = 8;
 
 pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
-    let (broker, is_documented) = (client.broker(), request.include_documentation);
+    let broker = client.broker();
+    let is_documented = request.include_documentation;
     broker.catch_up_catalogue().await;
-    let (mut results, mut seen) = (Vec::with_capacity(request.resources.len()), BTreeSet::new());
+
+    let mut results = Vec::with_capacity(request.resources.len());
+    let mut seen = BTreeSet::new();
     for resource in request.resources {
         // Each resource is described once, or a small request could have an answer of any size.
         if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
             continue;
         }
+
         let DescribeConfigsResource { resource_type, resource_name, mut configuration_keys } = resource;
         let is_protection =
             configuration_keys.take_if(|keys| resource_type == BROKER && *keys == [PROTECTION_KEY]).is_some();
@@ -65,11 +69,13 @@ pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -
             },
             other => Err((ErrorCode::INVALID_REQUEST, format!("no settings of resource type {other}"))),
         };
+
         let (error_code, error_message) = errors::fields(found.as_ref().map(drop).map_err(Clone::clone));
         let mut configs: Vec<DescribeConfigsResourceResult> = found.unwrap_or_default();
         if let Some(keys) = configuration_keys {
             configs.retain(|config| keys.contains(&config.name));
         }
+
         results.push(DescribeConfigsResult {
             configs,
             error_code,
@@ -157,6 +163,7 @@ fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceR
         let message = format!("node {} knows only its own settings, not those of `{name}`", broker.node());
         return Err((ErrorCode::INVALID_REQUEST, message));
     }
+
     let refused = |error: BrokerError| errors::of_settings(&error);
     broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "").map_err(refused)?;
     let setting = |name: &str, kind, value, config_source| DescribeConfigsResourceResult {
@@ -167,12 +174,14 @@ fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceR
         config_type: type_number(kind),
         ..DescribeConfigsResourceResult::default()
     };
+
     let defaults = node_configs::defaults(client).map_err(refused)?.into_iter().map(|(name, described)| {
         let source = if described.source == SettingSource::Prefix { OF_CLUSTER } else { OF_NODE };
         setting(name, described.setting.value_type(), Some(described.value), source)
     });
     let mut fixed = node_configs::fixed(client).map_err(refused)?;
     fixed.retain(|(key, _, _)| !name.is_empty() || !["broker.id", "broker.rack", "node.id"].contains(key));
+
     let fixed = fixed.into_iter().map(|(name, kind, value)| setting(name, kind, value, OF_NODE));
     let mut all: Vec<_> = defaults.chain(fixed).collect();
     all.sort_unstable_by(|left, right| left.name.cmp(&right.name));
@@ -187,13 +196,15 @@ pub(super) async fn list(
 ) -> ListConfigResourcesResponse {
     let failed =
         |error_code| ListConfigResourcesResponse { error_code, ..ListConfigResourcesResponse::default() };
-    let (broker, types) = (client.broker(), &request.resource_types);
+    let broker = client.broker();
+    let types = &request.resource_types;
     if let Err(error) = broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "") {
         return failed(errors::of_any(&error));
     }
     if !types.iter().all(|wanted| RESOURCE_TYPES.contains(wanted)) {
         return failed(ErrorCode::UNSUPPORTED_VERSION);
     }
+
     let is_current = broker.catch_up_catalogue().await;
     let Some(found) = broker.cluster().metadata(None).ok().filter(|_| is_current) else {
         return failed(ErrorCode::LEADER_NOT_AVAILABLE);
@@ -202,6 +213,7 @@ pub(super) async fn list(
     let topics = metadata::listed(&found.channels).map(|channel| (TOPIC, channel.name.clone()));
     let Ok(groups) = broker.queues().list().await else { return failed(ErrorCode::LEADER_NOT_AVAILABLE) };
     let topics = topics.chain(groups.into_iter().map(|group| (GROUP, group.name)));
+
     // Version 0 asks only for metrics of clients.
     let wanted =
         topics.chain(brokers).filter(|(kind, _)| version > 0 && (types.is_empty() || types.contains(kind)));
@@ -295,6 +307,7 @@ async fn change(
         );
         return Err((ErrorCode::INVALID_CONFIG, message));
     }
+
     // MirrorMaker resets every setting that its source does not set, also those of a newer Kafka.
     changes.retain(|name, change| *change != SettingChange::Reset || Setting::named(name).is_some());
     let changed = broker.channels().change_settings(name, &changes, only_check).await;
@@ -314,7 +327,9 @@ async fn change_group(
             Err((ErrorCode::INVALID_CONFIG, format!("setting `{name}` is no list")))
         }
     };
-    let (changes, queues) = (changes.into_iter().map(value).collect::<Result<_, _>>()?, broker.queues());
+
+    let changes = changes.into_iter().map(value).collect::<Result<_, _>>()?;
+    let queues = broker.queues();
     let changed = if only_check {
         queues.check_settings(name, &changes).await
     } else {

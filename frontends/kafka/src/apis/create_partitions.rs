@@ -45,10 +45,12 @@ async fn add_to_one(
         let message = format!("{} partitions: the topic has {present}, and can only get more", topic.count);
         return Err((ErrorCode::INVALID_PARTITIONS, message));
     };
+
     if let Some(assigned) = &topic.assignments {
         let replicas = assigned.iter().map(|partition| partition.broker_ids.as_slice());
         check_assigned(assigned.len() == more, replicas, &nodes(broker))?;
     }
+
     let added = match only_check {
         true => broker.channels().admit_partitions(0, wide(more)),
         false => broker.channels().set_partitions(&topic.name, wanted).await.map(|()| Vec::new()),

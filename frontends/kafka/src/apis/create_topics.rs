@@ -40,6 +40,7 @@ pub(super) async fn answer(
                 (topic.name.clone(), once.and_then(|()| check(broker, topic, &nodes, node_settings)))
             })
             .collect();
+
     let valid: Vec<&Checked> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
     let created: Vec<Result<CreatedChannel, Refused>> =
         if request.validate_only { check_all(broker, &valid) } else { create_all(broker, &valid).await };
@@ -96,6 +97,7 @@ async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChan
     for (place, (_, settings)) in new.iter().enumerate() {
         by_settings.entry(settings).or_default().push(place);
     }
+
     let mut results: BTreeMap<usize, Result<CreatedChannel, Refused>> = BTreeMap::new();
     for (settings, places) in by_settings {
         for places in places.chunks(CHANNELS_PER_REQUEST_MAX) {
@@ -126,6 +128,7 @@ fn describe_created(
             ..CreatableTopicResult::default()
         };
     }
+
     // The number that the cluster chose is known once the topic exists.
     let found = broker.cluster().metadata(Some(std::slice::from_ref(&new.name))).ok();
     let info = found.and_then(|found| found.channels.into_iter().next());
@@ -152,6 +155,7 @@ fn check(
         let message = "1 to 249 letters, digits, `.`, `_` and `-` are allowed, but not `.` or `..`";
         return Err((ErrorCode::INVALID_TOPIC_EXCEPTION, message.to_owned()));
     }
+
     let (partitions, replicas) = if topic.assignments.is_empty() {
         (topic.num_partitions, topic.replication_factor)
     } else if topic.num_partitions != -1 || topic.replication_factor != -1 {
@@ -164,6 +168,7 @@ fn check(
         let is_complete = assigned.keys().copied().eq(0..partitions);
         (partitions, check_assigned(is_complete, assigned.into_values(), nodes)?)
     };
+
     let partitions = match partitions {
         -1 => node_settings.default_partitions,
         number => match u32::try_from(number) {
@@ -171,11 +176,13 @@ fn check(
             _ => return Err((ErrorCode::INVALID_PARTITIONS, format!("{number} partitions"))),
         },
     };
+
     let replicas = check_replicas(replicas, nodes.len(), node_settings)?;
     if let Some(config) = topic.configs.iter().find(|config| config.value.is_none()) {
         let message = format!("setting `{}` has no value: give it one, or leave it out", config.name);
         return Err((ErrorCode::INVALID_CONFIG, message));
     }
+
     let wanted =
         topic.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
     let settings = broker.channels().new_settings(wanted, replicas);
@@ -196,6 +203,7 @@ pub(super) fn check_replicas(
     if asked != -1 && !(1..=REPLICAS_MAX).contains(&asked) {
         return refused(format!("{asked} replicas"));
     }
+
     let asked = u32::try_from(asked).ok();
     match settings.replicas(asked) {
         // An even number is rounded up to the next odd one.
@@ -222,6 +230,7 @@ pub(super) fn check_assigned<'a>(
     if is_complete && number % 2 == 1 && number <= REPLICAS_MAX && assigned.all(is_all) {
         return Ok(number);
     }
+
     let message = "the cluster chooses the nodes of each partition; pass a number of replicas instead";
     Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, message.to_owned()))
 }

@@ -52,6 +52,7 @@ async fn delete_before(
     if broker.channels().keeps_every_key(log).map_err(code)? {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
+
     let to = match partition.offset {
         ALL_RECORDS => broker.records().offset_at(log, OffsetSpec::Latest, false).await.map_err(code)?,
         // No log reaches the largest offset, so a negative number is out of range, too.

@@ -26,6 +26,7 @@ pub(super) async fn answer(
     let asked: Vec<DeleteTopicState> = request.topics.into_iter().chain(named).collect();
     let mut responses = Vec::new();
     let mut topics = Vec::new();
+
     for (topic, once) in once_each("topic", asked, |topic| (topic.name.clone(), topic.topic_id)) {
         match once {
             Ok(()) => topics.push(topic),
@@ -36,10 +37,12 @@ pub(super) async fn answer(
             }),
         }
     }
+
     for topics in topics.chunks(CHANNELS_PER_REQUEST_MAX) {
         // Clients may still have the address of an earlier controller, so any node must do it. Another node
         // may have created a topic a moment ago.
         broker.catch_up_catalogue().await;
+
         let known: Vec<_> = topics.iter().map(|topic| name_and_id(broker, topic)).collect();
         let deleted = delete_together(broker, topics).await;
         for ((topic, (name, topic_id)), deleted) in topics.iter().zip(known).zip(deleted) {
@@ -82,6 +85,7 @@ async fn delete_together(broker: &Broker, topics: &[DeleteTopicState]) -> Vec<Re
             Ok((broker.channels().channel_name(topic.topic_id).unwrap_or_default(), Some(log.generation)))
         }
     });
+
     let found: Vec<Result<(String, Option<Generation>), BrokerError>> = found.collect();
     let wanted: Vec<_> =
         found.iter().flatten().map(|(name, generation)| (name.as_str(), *generation)).collect();

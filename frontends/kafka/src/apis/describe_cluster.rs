@@ -19,6 +19,7 @@ pub(super) fn answer(client: &Client, request: &DescribeClusterRequest) -> Descr
         let message = "this node serves clients of brokers (endpoint type 1) only";
         return failed(ErrorCode::INVALID_REQUEST, message.to_owned());
     }
+
     let found = match broker.cluster().metadata(Some(&[])) {
         Ok(found) => found,
         Err(error) => return failed(ErrorCode::LEADER_NOT_AVAILABLE, error.to_string()),

@@ -31,6 +31,7 @@ pub(super) async fn answer(broker: &Broker, request: DescribeLogDirsRequest) -> 
             return DescribeLogDirsResponse { error_code, ..DescribeLogDirsResponse::default() };
         }
     };
+
     let mut topics: Vec<DescribeLogDirsTopic> = Vec::new();
     for size in sizes {
         let partition = DescribeLogDirsPartition {
@@ -43,6 +44,7 @@ pub(super) async fn answer(broker: &Broker, request: DescribeLogDirsRequest) -> 
             None => topics.push(DescribeLogDirsTopic { name: size.channel, partitions: vec![partition] }),
         }
     }
+
     let directory = DescribeLogDirsResult {
         log_dir: DATA_DIRECTORY.to_owned(),
         topics,

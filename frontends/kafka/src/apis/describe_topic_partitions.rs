@@ -29,6 +29,7 @@ pub(super) async fn answer(
     if request.cursor.as_ref().is_some_and(is_wrong) {
         return failed(names, ErrorCode::INVALID_REQUEST);
     }
+
     let from = request.cursor.unwrap_or_default();
     names.retain(|name| *name >= from.topic_name);
     let topics =
@@ -40,10 +41,12 @@ pub(super) async fn answer(
         include_topic_authorized_operations: true,
         ..Default::default()
     };
+
     let found = metadata::answer(client, METADATA_VERSION, asked).await;
     if found.cluster_id.is_none() {
         return failed(names, ErrorCode::LEADER_NOT_AVAILABLE);
     }
+
     let limit = usize::try_from(request.response_partition_limit).unwrap_or(0);
     page(found.topics, &from, limit.clamp(1, PAGE_PARTITIONS_MAX))
 }
@@ -62,7 +65,8 @@ fn page(
     limit: usize,
 ) -> DescribeTopicPartitionsResponse {
     topics.sort_unstable_by(|left, right| left.name.cmp(&right.name));
-    let (mut page, mut left) = (DescribeTopicPartitionsResponse::default(), limit);
+    let mut page = DescribeTopicPartitionsResponse::default();
+    let mut left = limit;
     for MetadataResponseTopic {
         error_code, name, topic_id, partitions, topic_authorized_operations, ..
     } in topics
@@ -72,6 +76,7 @@ fn page(
         let mut rest = partitions.into_iter().skip_while(|partition| partition.partition_index < first);
         let partitions: Vec<_> = rest.by_ref().take(left).map(partition).collect();
         left -= partitions.len();
+
         let next = rest.next().map(|next| next.partition_index);
         page.next_cursor =
             next.map(|partition_index| PartitionCursor { topic_name: name.clone(), partition_index });
@@ -86,6 +91,7 @@ fn page(
                 ..Default::default()
             });
         }
+
         if next.is_some() {
             break;
         }
@@ -123,13 +129,15 @@ mod tests {
             ..Default::default()
         });
         for limit in [777, 2000] {
-            let (mut cursor, mut pages) = (Some(PartitionCursor::default()), Vec::new());
+            let mut cursor = Some(PartitionCursor::default());
+            let mut pages = Vec::new();
             while let Some(from) = cursor.filter(|_| pages.len() < 100) {
                 let found = page(topics.to_vec(), &from, limit);
                 assert!(found.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() <= limit);
                 cursor = found.next_cursor;
                 pages.push(found.topics);
             }
+
             assert_eq!(pages.len(), 12_001_usize.div_ceil(limit));
             for (name, count) in sizes {
                 let parts: Vec<_> =

@@ -67,9 +67,11 @@ pub(super) async fn answer(
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let limits = FetchLimits { bytes_min: size(request.min_bytes), bytes_max: size(request.max_bytes), wait };
     let mut budget = client.session.response_memory();
+
     // The fetches of a connection run one after the other.
     let mut slot = client.fetch_session.lock().await;
     client.fetches.fetch_add(1, Ordering::Relaxed);
+
     let session = match session_of(client, &mut slot, version, &request) {
         Ok(session) => session,
         Err(error_code) => return (FetchResponse { error_code, ..FetchResponse::default() }, None),
@@ -91,6 +93,7 @@ pub(super) async fn answer(
             (session, found)
         }
     };
+
     let failures = found.iter().filter(|(_, read, _)| read.is_none()).count();
     let node_endpoints = endpoints(client, found.iter().map(|(_, _, data)| &data.current_leader));
     let mut responses = match &session {
@@ -101,6 +104,7 @@ pub(super) async fn answer(
         let partitions = responses.iter_mut().flat_map(|topic| &mut topic.partitions);
         partitions.for_each(|data| data.aborted_transactions = Some(Vec::new()));
     }
+
     session.take_if(|_| failures > FAILED_MAX);
     let session_id = session.as_ref().map_or(0, Session::id);
     if session.is_some() {
@@ -115,6 +119,7 @@ pub(super) async fn postponed(client: &Client, version: i16, request: &FetchRequ
     if matches!(request.session_epoch, NO_SESSION | NEW_SESSION) {
         return FetchResponse::default();
     }
+
     let mut slot = client.fetch_session.lock().await;
     match session_of(client, &mut slot, version, request) {
         Ok(session) => {
@@ -132,7 +137,8 @@ fn session_of(
     version: i16,
     request: &FetchRequest,
 ) -> Result<Option<Session>, ErrorCode> {
-    let (sessions, broker) = (&client.shared.sessions, client.broker());
+    let sessions = &client.shared.sessions;
+    let broker = client.broker();
     match request.session_epoch {
         NO_SESSION => {
             let last = slot.take_if(|session| session.is_implicit() || session.id() == request.session_id);
@@ -169,6 +175,7 @@ async fn read_changes(
             session.watch.expire();
             continue;
         };
+
         let bytes: usize =
             found.iter().flat_map(|(_, _, data)| &data.records.0).map(|batch| batch.len()).sum();
         let wait = session.watch.wait_left();
@@ -178,6 +185,7 @@ async fn read_changes(
             session.watch.expire();
             found = read(fetcher, session.due(), FetchLimits { wait, ..limits }, budget).await;
         }
+
         found.retain(|(key, read, data)| session.note(key, *read, data));
         if !found.is_empty() || !session.watch.wait().await {
             return found;
@@ -208,9 +216,11 @@ fn with_idle(request: &FetchRequest, session: &Session, found: Vec<Read>) -> Vec
     for (key, _, data) in found {
         by_topic.entry(key.topic).or_default().insert(key.partition, data);
     }
+
     let answer = |asked: &FetchTopic| {
         let topic = Topic { name: asked.topic.as_str().into(), id: asked.topic_id };
-        let (ends, found) = (session.ends(&topic), by_topic.entry(topic.clone()).or_default());
+        let ends = session.ends(&topic);
+        let found = by_topic.entry(topic.clone()).or_default();
         let partitions = asked.partitions.iter().map(|asked| {
             let data = found.remove(&asked.partition);
             // The session has read each of its partitions.
@@ -238,6 +248,7 @@ async fn read(
     let mut places = Vec::with_capacity(partitions.len());
     let starts = starts(client.broker(), version, &partitions);
     let mut sources = sources(fetcher, &starts).await.into_iter();
+
     for (place, ((key, partition), start)) in partitions.into_iter().zip(starts).enumerate() {
         let asked = match start {
             Ok(start) => resolve(fetcher, start, sources.next().unwrap_or(Source::Leader), &partition).await,
@@ -255,9 +266,11 @@ async fn read(
             }
         }
     }
+
     let turn = client.fetches.load(Ordering::Relaxed);
     let first = turn.checked_rem(places.len()).unwrap_or(0);
     places.rotate_left(first);
+
     let requests: Vec<LogFetch> = places.iter().map(|(_, fetch, _)| *fetch).collect();
     let fetched = client.broker().records().fetch_many(&requests, limits, budget).await;
     for ((place, LogFetch { log, offset: from, any_replica, .. }, epoch), fetched) in
@@ -273,6 +286,7 @@ async fn read(
             *slot = failed(error_code);
             continue;
         }
+
         *read = fetched.as_ref().ok().map(|fetched| (log, fetched.next_offset));
         *slot = fetched.map_or_else(
             |error| PartitionData {
@@ -334,6 +348,7 @@ async fn sources(
     if rack.is_empty() {
         return Vec::new();
     }
+
     let reads: Vec<ReadFrom> = starts.iter().flatten().copied().collect();
     let has_address = |node| address_of(client, node).is_some();
     client
@@ -363,6 +378,7 @@ async fn resolve(
         let ends = Ends::of(log_start, last_stable_offset, high_watermark);
         return Ok(Asked::Answered(PartitionData { preferred_read_replica, ..without_records(ends) }));
     }
+
     let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
     Ok(Asked::Read(LogFetch { log: start.log, offset: start.offset, bytes_max, any_replica, isolation }))
 }
@@ -380,6 +396,7 @@ fn found(fetched: Fetched, from: Offset, isolation: Isolation) -> PartitionData 
     if isolation == Isolation::Committed && batches.is_empty() && (log_start..next_offset).contains(&from) {
         batches.push(instead_of_removed(offset(next_offset.get()) - 1));
     }
+
     let ends = Ends::of(log_start, last_stable_offset, high_watermark);
     PartitionData { records: Batches(batches), ..without_records(ends) }
 }
@@ -412,6 +429,7 @@ mod tests {
             };
             found(fetched, Offset(from), Isolation::Committed).records.0
         };
+
         let control = AnyBatch::parse(sent(2).remove(0), BatchLimits::CAP).unwrap();
         assert_eq!((control.is_control(), control.last_offset()), (true, Some(Offset(2))));
         assert!(sent(3).is_empty());

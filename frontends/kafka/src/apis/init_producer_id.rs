@@ -20,6 +20,7 @@ pub(super) async fn answer(
     let named = (request.producer_id > 0).then(|| run(request.producer_id, request.producer_epoch));
     let knows = Knows { fenced: version >= FENCED_FROM, abortable: false };
     let begun = broker.transactions().init(id, request.transaction_timeout_ms, named).await;
+
     match begun.map_err(|error| errors::of_coordinator(&error, knows)) {
         Ok(producer) => granted(producer.id, producer.epoch),
         // sarama does not retry after this code.

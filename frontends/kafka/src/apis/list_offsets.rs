@@ -38,10 +38,12 @@ pub(super) async fn answer(
         check_epoch(broker.channels().leader_epoch(log), asked.current_leader_epoch)?;
         Ok(query_of(asked.timestamp).map(|query| (log, query)))
     };
+
     let mut queries: Vec<Result<_, ErrorCode>> = Vec::new();
     for topic in &request.topics {
         queries.extend(topic.partitions.iter().map(|asked| query(&topic.name, asked)));
     }
+
     let valid: Vec<_> = queries.iter().flatten().flatten().copied().collect();
     let mut found =
         broker.records().list_offsets(&valid, isolation(request.isolation_level)).await.into_iter();
@@ -51,6 +53,7 @@ pub(super) async fn answer(
         }
         None => Ok(ListOffsetsPartitionResponse::default()),
     });
+
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut responses).map(|(asked, response)| {
             let response = response.unwrap_or_else(|error_code| ListOffsetsPartitionResponse {

@@ -34,17 +34,21 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
             .channels()
             .shows_channel(topic.name.as_deref().map_or(ChannelRef::Uuid(topic.topic_id), ChannelRef::Name))
     };
+
     // A topic or a permission may have been added a moment ago.
     let is_certain = topics.iter().flatten().all(is_shown) || broker.catch_up_catalogue().await;
     let asked: Option<Vec<Asked>> =
         topics.map(|topics| topics.into_iter().map(|topic| find(broker, topic)).collect());
     let names: Option<Vec<String>> = asked.as_ref().map(|asked| asked.iter().flatten().cloned().collect());
-    let (wants, settings) = (request.allow_auto_topic_creation, &client.shared.settings);
+    let wants = request.allow_auto_topic_creation;
+    let settings = &client.shared.settings;
+
     // Clients retry if there are no brokers in the answer.
     let Ok((mut found, failed)) = look(broker, names.as_deref(), wants, settings).await else {
         return MetadataResponse::default();
     };
     broker.cluster().add_expected_leaders(&mut found);
+
     let brokers = serving(client, &found.nodes);
     let connected = broker.connected();
     let failed: BTreeMap<String, ErrorCode> = failed.into_iter().collect();
@@ -64,12 +68,14 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
             topics.map(|topic| if is_certain { topic } else { retried(topic) }).collect()
         }
     };
+
     if request.include_topic_authorized_operations {
         for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::NONE) {
             topic.topic_authorized_operations =
                 authorized::on_topic(broker, topic.name.as_deref().unwrap_or_default());
         }
     }
+
     MetadataResponse {
         cluster_id: Some(found.cluster.to_string()),
         controller_id: controller(broker, &brokers),
@@ -159,6 +165,7 @@ async fn look(
     let is_missing = |name: &&String| !known.contains_key(name.as_str());
     let missing: Vec<&String> = names.unwrap_or_default().iter().filter(is_missing).collect();
     let mut failed = Vec::new();
+
     for name in &missing {
         // After "unknown", a client that expects a creation would wait for it forever. Tools that only
         // look expect "unknown" for an internal topic, as from a new Kafka cluster.
@@ -186,6 +193,7 @@ async fn look(
         };
         failed.push(((*name).clone(), code));
     }
+
     let found = if missing.len() > failed.len() { broker.cluster().metadata(names)? } else { found };
     Ok((found, failed))
 }
@@ -203,7 +211,8 @@ fn topic(
         ChannelState::Active => (ErrorCode::NONE, channel.partitions.iter().map(described).collect()),
         ChannelState::Deleting => (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Vec::new()),
     };
-    let (name, topic_id) = (Some(channel.name.clone()), channel.uuid);
+    let name = Some(channel.name.clone());
+    let topic_id = channel.uuid;
     MetadataResponseTopic { error_code, name, topic_id, partitions, ..MetadataResponseTopic::default() }
 }
 
@@ -222,6 +231,7 @@ fn partition(
     for node in broker.cluster().copying_nodes(info.group).iter().filter(|node| Some(**node) != info.leader) {
         isr_nodes.retain(|in_sync| Some(*in_sync) != id(node));
     }
+
     MetadataResponsePartition {
         error_code: if leader.is_some() { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
         partition_index: i32::try_from(info.log.partition.get()).unwrap_or(i32::MAX),
@@ -286,7 +296,8 @@ mod tests {
     #[test]
     fn the_id_of_a_topic_counts_more_than_its_name() {
         let topic = |id, name: &str| {
-            let (topic_id, name) = (ChannelUuid(id), Some(name.to_owned()));
+            let topic_id = ChannelUuid(id);
+            let name = Some(name.to_owned());
             MetadataRequestTopic { topic_id, name }
         };
         let asked = once_each(vec![topic(7, ""), topic(7, "other"), topic(0, "orders")]);
@@ -307,6 +318,7 @@ mod tests {
             batch_bytes_max: None,
             partitions: Vec::new(),
         };
+
         let channels = [
             channel("new", ChannelState::Creating),
             channel("orders", ChannelState::Active),

@@ -51,13 +51,17 @@ type Fixed = (&'static str, ValueType, Option<String>);
 pub(super) fn fixed(client: &Client) -> Result<Vec<Fixed>, BrokerError> {
     use ValueType::{Boolean, Int, List};
 
-    let (broker, settings) = (client.broker(), &client.shared.settings);
-    let (limits, groups, id) = (broker.limits(), broker.limits().groups, number_of(broker.node()));
+    let broker = client.broker();
+    let settings = &client.shared.settings;
+    let limits = broker.limits();
+    let groups = broker.limits().groups;
+    let id = number_of(broker.node());
     let own = serving(client, &broker.cluster().metadata(Some(&[]))?.nodes)
         .into_iter()
         .find(|node| node.node_id == id);
     let hours = groups.offsets_kept.as_secs().div_ceil(3600);
     let one = |name, kind, value: &dyn ToString| (name, kind, Some(value.to_string()));
+
     Ok(vec![
         one("auto.create.topics.enable", Boolean, &settings.auto_create),
         one("auto.leader.rebalance.enable", Boolean, &true),

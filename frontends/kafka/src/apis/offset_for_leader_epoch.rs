@@ -44,6 +44,7 @@ async fn catch_up(broker: &Broker, request: &OffsetForLeaderEpochRequest) -> BTr
             .iter()
             .flat_map(move |asked| broker.channels().find_log(topic, asked.partition, Operation::Describe))
     });
+
     let ends: Vec<_> = logs.map(|log| (log, OffsetQuery::Latest)).collect();
     let found = broker.records().list_offsets(&ends, Isolation::Uncommitted).await;
     ends.into_iter().zip(found).filter_map(|((log, _), found)| Some((log, found.err()?))).collect()
@@ -61,6 +62,7 @@ async fn epoch_end(
         .find_log(ChannelRef::Name(topic), asked.partition, Operation::Describe)
         .map_err(code)?;
     check_epoch(broker.channels().leader_epoch(log), asked.current_leader_epoch)?;
+
     let epoch = LeaderEpoch(asked.leader_epoch);
     let current = broker.channels().leader_epoch(log);
     if asked.leader_epoch < 0 || current.is_some_and(|current| epoch > current) {
@@ -69,6 +71,7 @@ async fn epoch_end(
     if let Some(error) = behind.get(&log) {
         return Err(code(error.clone()));
     }
+
     let (found, end) = broker.records().epoch_end(log, epoch).await.map_err(code)?;
     // The current epoch may have no records yet.
     let leader_epoch = if current == Some(epoch) { epoch } else { found };

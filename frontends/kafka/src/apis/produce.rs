@@ -56,6 +56,7 @@ pub(super) async fn begin(
     if acks == ACKS_NONE {
         client.pipeline.client_cannot_retry();
     }
+
     // The pipeline must know of these batches too, so that no later one overtakes them.
     let bad_acks = (!(-1..=1).contains(&acks)).then_some("`acks` must be -1, 0 or 1");
     // `acks=1` asks for the leader alone, which has no timeout in Kafka.
@@ -70,25 +71,29 @@ pub(super) async fn begin(
             PartitionBatch { channel, partition: data.index, records, condition, refusal }
         })
     });
+
     let batches: Vec<_> = batches.collect();
     if forwards {
         client.pipeline.await_splits(&batches).await;
     }
+
     let transaction = transactional_id
         .as_deref()
         .map(|id| InTransaction { id, protocol: protocol(version, NEW_TRANSACTIONS_FROM) });
     let produced = client.pipeline.produce(transaction, batches, within.unwrap_or(Duration::MAX)).await;
-    let (client, asked) =
-        (Arc::clone(client), Asked { version, has_transactional_id: transaction.is_some() });
+    let client = Arc::clone(client);
+    let asked = Asked { version, has_transactional_id: transaction.is_some() };
     Box::pin(async move {
         let mut produced = produced.await;
         if forwards {
             forward(&client, &topic_data, &mut produced).await;
         }
+
         let mut produced = produced.into_iter();
         if bad_acks.is_some() {
             return refused(topic_data, ErrorCode::INVALID_REQUIRED_ACKS);
         }
+
         let responses = topic_data.into_iter().map(|TopicProduceData { name, topic_id, partition_data }| {
             // `zip` takes a result only after it has got a partition.
             let partitions = partition_data.into_iter().zip(&mut produced);
@@ -97,6 +102,7 @@ pub(super) async fn begin(
                 .map(|(data, produced)| answer(client.broker(), asked, &mut stamps, data, produced));
             TopicProduceResponse { name, topic_id, partition_responses: partitions.collect() }
         });
+
         let responses: Vec<_> = responses.collect();
         let hints = responses.iter().flat_map(|topic| &topic.partition_responses);
         let node_endpoints = endpoints(&client, hints.map(|partition| &partition.current_leader));
@@ -123,12 +129,14 @@ fn answer(
     data: PartitionProduceData,
     produced: Produced,
 ) -> PartitionProduceResponse {
-    let (index, records, Produced { log, result, is_behind }) =
-        (data.index, data.records.unwrap_or_default(), produced);
+    let index = data.index;
+    let records = data.records.unwrap_or_default();
+    let Produced { log, result, is_behind } = produced;
     let Some(acknowledged) = result else {
         let error_code = ErrorCode::REQUEST_TIMED_OUT;
         return PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
     };
+
     match acknowledged {
         Ok(acknowledged) => PartitionProduceResponse {
             index,

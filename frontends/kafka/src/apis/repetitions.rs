@@ -19,6 +19,7 @@ pub(super) fn once_each<T, K: Ord>(
     for item in &items {
         *uses.entry(key(item)).or_default() += 1;
     }
+
     let refused = || (ErrorCode::INVALID_REQUEST, format!("the request names this {kind} more than once"));
     let once = items.into_iter().filter_map(|item| {
         let is_repeated = uses.remove(&key(&item))? > 1;

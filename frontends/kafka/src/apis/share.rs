@@ -67,6 +67,7 @@ async fn describe(broker: &Broker, request: ShareGroupDescribeRequest) -> ShareG
                 Err(of_share_group(&BrokerError::NotReady { what: "the list of share groups".to_owned() }))
             }
         });
+
         match members {
             Ok(members) => {
                 let epoch = members.iter().map(|member| member.member_epoch).max().unwrap_or(0);
@@ -88,6 +89,7 @@ async fn describe(broker: &Broker, request: ShareGroupDescribeRequest) -> ShareG
             Err(refused) => DescribedShareGroup { group_id, ..refusal!(DescribedShareGroup, refused) },
         }
     };
+
     // Each group once. Otherwise a small request could have an answer of any size.
     let groups = BTreeSet::from_iter(request.group_ids).into_iter().map(describe).collect();
     ShareGroupDescribeResponse { groups, ..ShareGroupDescribeResponse::default() }

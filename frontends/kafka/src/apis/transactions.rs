@@ -46,7 +46,8 @@ super::answers! {
 
 /// Tells a client that this node has the new protocol, and that it may use it once all nodes have it.
 pub(super) fn add_feature(broker: &Broker, response: &mut ApiVersionsResponse) {
-    let (name, level) = (FEATURE.0.to_owned(), FEATURE.1);
+    let name = FEATURE.0.to_owned();
+    let level = FEATURE.1;
     response.supported_features =
         vec![SupportedFeature { name: name.clone(), min_version: level, max_version: level }];
     if broker.transactions().are_supported() {
@@ -76,8 +77,8 @@ async fn add_offsets(
     version: i16,
     request: &AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
-    let (id, producer) =
-        (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
+    let id = request.transactional_id.as_str();
+    let producer = run(request.producer_id, request.producer_epoch);
     let added = broker.consumer_groups().add_to_transaction(session, id, producer, &request.group_id).await;
     let error_code =
         added.map_or_else(|error| errors::of_coordinator(&error, knows(version)), |()| ErrorCode::NONE);
@@ -90,8 +91,8 @@ async fn end(
     version: i16,
     request: &EndTxnRequest,
 ) -> EndTxnResponse {
-    let (id, producer) =
-        (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
+    let id = request.transactional_id.as_str();
+    let producer = run(request.producer_id, request.producer_epoch);
     let end = if request.committed { TransactionEnd::Committed } else { TransactionEnd::Aborted };
     let knows = if seeded!(FencedAsOldEpoch) { Knows::default() } else { knows(version) };
     match broker.transactions().end(session, id, producer, end, protocol(version, NEW_FROM)).await {

@@ -78,6 +78,7 @@ impl TokenSession {
         if api != ApiKey::Fetch && api != ApiKey::ShareFetch {
             return reply;
         }
+
         let latest = self.ends + FETCH_LATE_MAX;
         Box::pin(async move {
             if Instant::now() > latest { Reply::Close(Broken::SessionExpired) } else { reply.await }
@@ -106,7 +107,8 @@ impl TokenSession {
         broker: &Broker,
         frame: Bytes,
     ) -> Result<(RequestHeader, Response, Option<Denied>), Broken> {
-        let (header, request) = (decode_header(&frame)?, decode_request(frame)?);
+        let header = decode_header(&frame)?;
+        let request = decode_request(frame)?;
         if let Request::SaslHandshake(request) = request {
             let (response, chosen) = self.next.choose(&[Mechanism::Bearer], &request);
             check_keys(broker).await?;
@@ -116,6 +118,7 @@ impl TokenSession {
                 chosen.map(|next| self.next = next).err(),
             ));
         }
+
         let Request::SaslAuthenticate(request) = request else { return Err(Broken::SessionExpired) };
         let denied = match authenticate(broker, &request.auth_bytes.0).await? {
             Ok(_) if matches!(self.next, Login::Begun) => misuse("a token without a handshake"),
@@ -162,6 +165,7 @@ pub(super) async fn authenticate(
         let prefix = tokens.as_ref().map_or("", |tokens| tokens.prefix_of(user));
         identity.is_empty() || identity == user || format!("{prefix}{identity}") == user
     };
+
     match broker.access().log_in_with_token(token).await {
         Ok(login) if is_own(&login.user) => Ok(Ok(login)),
         Ok(_) => Ok(Err(misuse("an authorization id of another user"))),

@@ -45,16 +45,20 @@ impl ClientFirst {
         let text = std::str::from_utf8(message).map_err(|_| Denied::Malformed)?;
         // The header is `n,,` or `y,,`, with the user between the commas if the client repeats it.
         let mut parts = text.splitn(3, ',');
-        let (flag, identity, bare) = (parts.next(), parts.next(), parts.next());
+        let flag = parts.next();
+        let identity = parts.next();
+        let bare = parts.next();
         let (Some("n" | "y"), Some(identity), Some(bare)) = (flag, identity, bare) else {
             return Err(Denied::Malformed);
         };
         let mut fields = bare.split(',');
         let user = value(fields.next(), "n=").and_then(unescape).ok_or(Denied::Malformed)?;
         let nonce = value(fields.next(), "r=").filter(|nonce| !nonce.is_empty()).ok_or(Denied::Malformed)?;
+
         if !identity.is_empty() && value(Some(identity), "a=").and_then(unescape).as_ref() != Some(&user) {
             return Err(Denied::OtherIdentity);
         }
+
         let header = text.strip_suffix(bare).unwrap_or_default().to_owned();
         Ok(Self { nonce: nonce.to_owned(), header, bare: bare.to_owned(), user })
     }
@@ -77,18 +81,21 @@ impl Challenge {
         let proof = BASE64_STANDARD.decode(proof).map_err(|_| Denied::Malformed)?;
         let mut fields = signed.split(',');
         let binding = value(fields.next(), "c=").and_then(|binding| BASE64_STANDARD.decode(binding).ok());
+
         // librdkafka before 2.6.1 writes its own part of the nonce twice. The end of the nonce proves
         // that the client answers this login.
         let is_answer = value(fields.next(), "r=").is_some_and(|nonce| nonce.ends_with(&self.nonce));
         if binding.as_deref() != Some(self.header.as_bytes()) || !is_answer {
             return Err(Denied::Malformed);
         }
+
         let messages = format!("{},{signed}", self.messages);
         let sign = |key: &[u8]| self.keys.hash.hmac(key, messages.as_bytes());
         let signature = sign(&self.keys.stored_key);
         if proof.len() != signature.len() {
             return Err(Denied::Malformed);
         }
+
         let client_key: Vec<u8> = proof.iter().zip(signature).map(|(one, other)| one ^ other).collect();
         let is_right = self.keys.is_client_key(&client_key);
         Ok(is_right.then(|| format!("v={}", BASE64_STANDARD.encode(sign(&self.keys.server_key)))))

@@ -65,12 +65,14 @@ async fn only_the_right_password_logs_a_user_in() {
         assert_eq!(by_scram(hash, "alice", "Sesame").await.1, wrong);
         assert_eq!(by_scram(hash, "mallory", "sesame").await.1, Err(Denied::UnknownUser));
     }
+
     let plain = async |message: &[u8]| {
         Login::Chosen(Mechanism::Plain).next(&users(), &hashing(), 9, message).await.map(|next| match next {
             Next::LoggedIn { user, message } => (user.name, message),
             Next::Answer { .. } => panic!("{next:?}"),
         })
     };
+
     assert_eq!(plain(b"\0alice\0sesame").await, Ok(("alice".to_owned(), String::new())));
     assert_eq!(plain(b"\0alice\0x").await, Err(Denied::WrongPassword { user: "alice".to_owned() }));
     assert_eq!(plain(b"\0mallory\0sesame").await, Err(Denied::UnknownUser));
@@ -90,12 +92,16 @@ async fn a_client_may_write_its_part_of_the_nonce_twice() {
 async fn an_unknown_user_gets_the_challenge_of_a_known_one() {
     let salts = async |user: &str| {
         let [one, other] = HASHES.map(|hash| by_scram(hash, user, "x"));
-        let (one, other) = (one.await.0, other.await.0);
+        let one = one.await.0;
+        let other = other.await.0;
         assert_eq!(one, other, "{user}");
         one
     };
-    let (known, unknown) = (salts("alice").await, salts("mallory").await);
+
+    let known = salts("alice").await;
+    let unknown = salts("mallory").await;
     assert_eq!(salts("mallory").await, unknown, "the same each time");
+
     let shape = |message: &str| (message.len(), message.rsplit(',').next().map(str::to_owned));
     assert_eq!(shape(&known), shape(&unknown));
     assert_ne!(known, unknown);
@@ -119,6 +125,7 @@ async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
         assert_eq!(response.mechanisms, names);
         (response.error_code, login)
     };
+
     let (error, chosen) = ask(&Login::Begun, "SCRAM-SHA-256");
     assert_eq!(error, ErrorCode::NONE);
     let chosen = chosen.unwrap();
@@ -130,6 +137,7 @@ async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
         let (error, login) = ask(login, name);
         assert_eq!((error, login.is_err()), (expected, true));
     }
+
     assert_eq!(
         Login::Begun.next(&users, &hashing(), 9, b"n,,n=alice,r=x").await.err(),
         Some(Denied::Malformed)

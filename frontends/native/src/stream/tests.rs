@@ -41,6 +41,7 @@ fn a_stream_keeps_no_memory_of_a_large_frame() {
         Frame::put_head(b"header", payload_bytes, &mut bytes).unwrap();
         bytes.put_bytes(7, payload_bytes);
     }
+
     let mut reader = FrameReader::new(pieces(bytes.freeze(), &[]), FrameLimits::REQUESTS);
     let mut next = || run(reader.next(async |_| Ok(None))).unwrap().unwrap().0.payload;
     let large = next();
@@ -65,7 +66,9 @@ proptest! {
             encode_request(number, &Request::Produce { log }, payload.len(), &mut bytes).unwrap();
             bytes.put_slice(payload);
         }
-        let (sent, asked) = (bytes.len(), std::cell::Cell::new(0));
+
+        let sent = bytes.len();
+        let asked = std::cell::Cell::new(0);
         let mut reader = FrameReader::new(pieces(bytes.freeze(), &sizes), FrameLimits::REQUESTS);
         let admit = |bytes| {
             asked.set(asked.get() + bytes);

@@ -15,6 +15,7 @@ async fn a_flood_of_requests_is_held_back_and_answered_in_the_end() {
     for number in 0..100 {
         pipeline.send(number, &Request::InitProducer, &[]).await;
     }
+
     let mut answered = Vec::new();
     for _ in 0..100 {
         answered.push(pipeline.answer().await.correlation);
@@ -39,13 +40,15 @@ pub(super) async fn filled(pipeline: &mut Pipeline) -> (LogId, Bytes) {
 async fn a_client_that_never_reads_is_given_up() {
     let stall = Duration::from_millis(300);
     let served = serve_with(ConnectionLimits { stall, ..LIMITS }).await;
-    let (deaf, client) = (Client::connect(&served).await, Client::connect(&served).await);
+    let deaf = Client::connect(&served).await;
+    let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     let (log, batch) = filled(&mut pipeline).await;
     let mut unread = deaf.greet().await;
     for number in 0..16 {
         unread.send(number, &fetch(log, 0), &[]).await;
     }
+
     assert_eq!(deaf.closed().await.0, u64::from(CLOSE_STALLED));
     assert_eq!(pipeline.ask(fetch(log, 0), &[]).await.payload.len(), 17 * batch.len());
 }
@@ -56,15 +59,18 @@ async fn a_client_that_never_reads_is_given_up() {
 async fn a_client_that_reads_too_slowly_is_given_up() {
     let stall = Duration::from_secs(3);
     let served = serve_with(ConnectionLimits { stall, answer_bytes_per_second_min: 1 << 30, ..LIMITS }).await;
-    let (slow, client) = (Client::connect(&served).await, Client::connect(&served).await);
+    let slow = Client::connect(&served).await;
+    let client = Client::connect(&served).await;
     let (log, batch) = filled(&mut client.greet().await).await;
     let mut pipeline = slow.greet().await;
     for number in 0..16 {
         pipeline.send(number, &fetch(log, 0), &[]).await;
     }
+
     // Some hundred KiB per second: the client always reads something before the stall timeout.
     let mut pace = tokio::time::interval(Duration::from_millis(20));
-    let (mut taken, mut piece) = (0, vec![0; 16 << 10]);
+    let mut taken = 0;
+    let mut piece = vec![0; 16 << 10];
     while let Ok(Some(read)) = pipeline.receive.read(&mut piece).await {
         taken += read;
         assert!(taken < 16 * 17 * batch.len(), "the client got everything");
@@ -76,15 +82,19 @@ async fn a_client_that_reads_too_slowly_is_given_up() {
 /// Regression: unread responses kept the whole budget until their client timed out. The fetches of others failed meanwhile.
 #[tokio::test]
 async fn a_client_that_does_not_read_is_closed_once_its_memory_is_wanted() {
-    let (all_answer_bytes, stall) = (256 << 10, Duration::from_secs(30));
+    let all_answer_bytes = 256 << 10;
+    let stall = Duration::from_secs(30);
     let served = serve_with(ConnectionLimits { all_answer_bytes, stall, ..LIMITS }).await;
-    let (deaf, client) = (Client::connect(&served).await, Client::connect(&served).await);
+    let deaf = Client::connect(&served).await;
+    let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     let (log, batch) = filled(&mut pipeline).await;
     let mut unread = deaf.greet().await;
+
     for number in 0..100 {
         unread.send(number, &fetch(log, 0), &[]).await;
     }
+
     assert_eq!(
         deaf.closed().await,
         (u64::from(CLOSE_STALLED), tidelog_server::session::Stalled::Unread.to_string())
@@ -105,6 +115,7 @@ async fn fetches_that_wait_for_more_leave_budget_for_others() {
         let Request::Fetch(request) = fetch(log, 20_000) else { unreachable!("it is a fetch") };
         pipeline.send(number, &Request::Fetch(FetchRequest { min_bytes: 1 << 20, ..request }), &[]).await;
     }
+
     pipeline.send(40, &fetch(log, 0), &[]).await;
     assert_eq!(pipeline.answer().await.correlation, 40);
 }
@@ -114,9 +125,12 @@ async fn fetches_that_wait_for_more_leave_budget_for_others() {
 #[tokio::test]
 async fn a_large_request_waits_outside_of_the_memory_until_a_stalled_one_is_closed() {
     let served = serve().await;
-    let (stalled, client) = (Client::connect(&served).await, Client::connect(&served).await);
-    let (mut unfinished, mut small) = (stalled.greet().await, client.greet().await);
+    let stalled = Client::connect(&served).await;
+    let client = Client::connect(&served).await;
+    let mut unfinished = stalled.greet().await;
+    let mut small = client.greet().await;
     let log = small.create("orders").await;
+
     // The second request is as large as the part of the budget for one principal.
     let mut heads = BytesMut::new();
     encode_request(1, &Request::InitProducer, 0, &mut heads).unwrap();
@@ -151,9 +165,11 @@ async fn unreadable_records_are_neither_appended_nor_copied() {
     let chain = served.broker.records().chain_at(log, Offset(0)).await.unwrap();
     let purpose = tidelog_messages::protocol::CopyPurpose::Restore;
     let copy = |after| Request::Copy { log, base: Offset(0), chain, after, purpose };
+
     // The attributes say gzip, and the checksum is correct.
     let mut bad = batch_of(&["x"]).to_vec();
     bad[22] = 1;
+
     let crc = crc32c::crc32c(&bad[21..]);
     bad[17..21].copy_from_slice(&crc.to_be_bytes());
     for request in [Request::Produce { log }, copy(None), copy(Some(chain))] {

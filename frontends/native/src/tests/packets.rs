@@ -13,12 +13,14 @@ async fn responses_that_are_ready_together_leave_together() {
         encode_request(correlation, &Request::Echo { through: None }, 1, &mut requests).unwrap();
         requests.extend_from_slice(b"x");
     }
+
     let pieces = || client.connection.stats().frame_rx.stream;
     let before = pieces();
     pipeline.send.write_all(&requests).await.unwrap();
     for _ in 0..count {
         pipeline.frame().await.unwrap();
     }
+
     let pieces = pieces() - before;
     assert!(pieces <= count / 2, "{count} responses came in {pieces} pieces");
 }

@@ -10,9 +10,11 @@ async fn a_client_over_its_quota_is_held_back_but_is_not_closed_and_delays_no_st
     // The empty answer takes longer than this.
     let served = serve_with(ConnectionLimits { stall: Duration::from_millis(500), ..LIMITS }).await;
     let client = Client::connect(&served).await;
-    let (mut writing, mut reading) = (client.greet().await, client.stream().await);
+    let mut writing = client.greet().await;
+    let mut reading = client.stream().await;
     let log = writing.create("orders").await;
     set_quota(&served.broker, "test", Rates { produce: Some(1), consume: Some(1) }).await;
+
     let batch = batch_of(&["x".repeat(60 << 10).as_str()]);
     writing.ask(Request::Produce { log }, &batch).await.answer.unwrap();
     writing.send(2, &Request::Produce { log }, &batch).await;
@@ -31,6 +33,7 @@ async fn a_client_over_its_quota_is_held_back_but_is_not_closed_and_delays_no_st
             "it still waits"
         );
     }
+
     served.broker.begin_stop();
     tokio::time::timeout(TIMEOUT / 4, served.front_end.stop(2 * TIMEOUT)).await.unwrap();
 }

@@ -9,21 +9,28 @@ use super::*;
 /// A proxy for one client, which delays the datagrams of the node while `held` is true. Returns the
 /// address for the client.
 async fn slow_proxy(node: SocketAddr, held: &watch::Sender<bool>) -> SocketAddr {
-    let (outer, inner) = (UdpSocket::bind("127.0.0.1:0").await, UdpSocket::bind("127.0.0.1:0").await);
-    let (outer, inner) = (Arc::new(outer.unwrap()), Arc::new(inner.unwrap()));
+    let outer = UdpSocket::bind("127.0.0.1:0").await;
+    let inner = UdpSocket::bind("127.0.0.1:0").await;
+    let outer = Arc::new(outer.unwrap());
+    let inner = Arc::new(inner.unwrap());
     inner.connect(node).await.unwrap();
-    let (address, mut held) = (outer.local_addr().unwrap(), held.subscribe());
+
+    let address = outer.local_addr().unwrap();
+    let mut held = held.subscribe();
     tokio::spawn(async move {
         let mut datagram = vec![0; 65_536];
         let (_, client) = outer.peek_from(&mut datagram).await.unwrap();
         outer.connect(client).await.unwrap();
-        let (from_client, to_node) = (Arc::clone(&outer), Arc::clone(&inner));
+
+        let from_client = Arc::clone(&outer);
+        let to_node = Arc::clone(&inner);
         tokio::spawn(async move {
             let mut datagram = vec![0; 65_536];
             while let Ok(length) = from_client.recv(&mut datagram).await {
                 drop(to_node.send(&datagram[..length]).await);
             }
         });
+
         while let Ok(length) = inner.recv(&mut datagram).await {
             if held.wait_for(|held| !held).await.is_err() {
                 return;
@@ -46,6 +53,7 @@ async fn a_slow_client_gets_all_of_a_large_answer_from_a_stopping_node() {
     let slow = Client::connect_with(slow_proxy(served.address, &held).await, config).await.unwrap();
     let mut pipeline = slow.greet().await;
     held.send_replace(true);
+
     let answered = served.broker.counts().fetches.get() + 1;
     pipeline.send(5, &fetch(log, 0), &[]).await;
     eventually_async("the node answers", async || served.broker.counts().fetches.get() >= answered).await;

@@ -87,7 +87,8 @@ impl Configuration {
     }
 
     fn check_encryption(&self) -> Result<(), ConfigError> {
-        let (settings, key) = (&self.settings, "encryption.key_file");
+        let settings = &self.settings;
+        let key = "encryption.key_file";
         match (&settings.encryption_key_file, &settings.encryption_key_command) {
             (Some(_), Some(_)) => {
                 self.reject(key, "`encryption.key_command` is given", "only one of the two")
@@ -105,6 +106,7 @@ impl Configuration {
         if settings.raft_dir.is_none() || settings.archive_when_disk_full == WhenDiskFull::Refuse {
             return Ok(());
         }
+
         let because = "`raft.dir` is given, and removing records frees no space on that volume";
         self.reject("archive.when_disk_full", because, "refuse")
     }
@@ -117,7 +119,8 @@ impl Configuration {
 
     /// Fails with a contradiction. `key` is the one to change.
     pub(super) fn reject(&self, key: &str, because: &str, allowed: &str) -> Result<(), ConfigError> {
-        let (value, origin) = (self.text_of(key), self.origin(key));
+        let value = self.text_of(key);
+        let origin = self.origin(key);
         Err(ConfigError::Contradiction {
             key: key.into(),
             value,
@@ -138,6 +141,7 @@ impl Configuration {
             let allowed = "the name from `zones` of the zone that this node is in";
             return self.reject("zone", "`zones` declares zones", allowed);
         }
+
         let Some(zone) = self.settings.zone.as_ref().filter(|zone| !zones.contains(*zone)) else {
             return Ok(());
         };
@@ -150,13 +154,16 @@ impl Configuration {
         if cfg!(feature = "otlp") || self.settings.otlp_endpoint.is_none() {
             return Ok(());
         }
+
         let because = "this program was built without the feature `otlp`";
         let allowed = "an empty value, or a program from `cargo build --release --features otlp`";
         self.reject("otlp.endpoint", because, allowed)
     }
 
     fn check_schemas(&self) -> Result<(), ConfigError> {
-        let (settings, user, password) = (&self.settings, "schemas.user", "schemas.password_file");
+        let settings = &self.settings;
+        let user = "schemas.user";
+        let password = "schemas.password_file";
         if settings.schemas_registry.is_some() && !cfg!(feature = "schemas") {
             let because = "this program was built without the feature `schemas`, as that of the demo";
             return self.reject(
@@ -165,6 +172,7 @@ impl Configuration {
                 "an empty value, or a program from `cargo build`",
             );
         }
+
         let is_plain = settings.schemas_registry.as_ref().is_some_and(|url| !url.starts_with("https:"));
         if is_plain && settings.schemas_ca.is_some() {
             return self.reject(
@@ -173,6 +181,7 @@ impl Configuration {
                 "a URL that begins with https://",
             );
         }
+
         let (missing, given) = match (&settings.schemas_user, &settings.schemas_password_file) {
             (Some(_), None) => (password, user),
             (None, Some(_)) => (user, password),
@@ -182,12 +191,14 @@ impl Configuration {
     }
 
     fn check_ports(&self) -> Result<(), ConfigError> {
-        let (node, port) = (self.settings.node, self.settings.base_port);
+        let node = self.settings.node;
+        let port = self.settings.base_port;
         if self.derived_port(3).is_none() {
             let highest = 65_535 - 3 - PORTS_PER_NODE * node;
             let because = format!("node {node} would need port {}", port + PORTS_PER_NODE * node + 3);
             return self.reject("base_port", &because, &format!("0 to {highest} for this node"));
         }
+
         let Endpoints { native, peers, kafka, admin, metrics } = self.endpoints();
         let mut pairs = vec![("listen.native", native, peers, "peers")];
         pairs.extend(metrics.map(|metrics| ("listen.metrics", metrics, admin, "admin")));
@@ -195,6 +206,7 @@ impl Configuration {
             pairs.push(("listen.admin", admin, *kafka, "kafka"));
             pairs.extend(metrics.map(|metrics| ("listen.metrics", metrics, *kafka, "kafka")));
         }
+
         for (key, left, right, other) in pairs {
             if left == right && left.port() != 0 {
                 let because = format!("{left} is also the {other} address");
@@ -229,6 +241,7 @@ impl Configuration {
             ConfigError::Exposed { key, address, origin: self.origin(key), because }
         };
         let settings = &self.settings;
+
         for (key, own, address) in [
             ("listen.native", settings.listen_native, native),
             ("listen.peers", settings.listen_peers, peers),
@@ -245,6 +258,7 @@ impl Configuration {
                 return self.reject("advertise_host", &because, allowed);
             }
         }
+
         self.check_kafka()?;
         if !admin.ip().is_loopback() && settings.admin_tls_cert.is_none() && !settings.development {
             let because = "set admin.tls_cert and admin.tls_key, so that admin HTTP demands TLS and a login; or set \
@@ -255,7 +269,8 @@ impl Configuration {
     }
 
     fn check_admin(&self, admin: SocketAddr) -> Result<(), ConfigError> {
-        let (cert, key) = ("admin.tls_cert", "admin.tls_key");
+        let cert = "admin.tls_cert";
+        let key = "admin.tls_key";
         let (missing, given) = match (&self.settings.admin_tls_cert, &self.settings.admin_tls_key) {
             (Some(_), None) => (key, cert),
             (None, Some(_)) => (cert, key),
@@ -301,7 +316,9 @@ impl Configuration {
             let because = "`peers` names other nodes, which need a fixed address of this node";
             return self.reject(key, because, "a fixed port");
         }
-        let (node, advertised) = (settings.node, self.advertised(listening));
+
+        let node = settings.node;
+        let advertised = self.advertised(listening);
         match settings.peers.get(&NodeId(node)) {
             Some(own) if listening.port() != 0 && are_two(own, &advertised) => self.reject(
                 "peers",
@@ -313,7 +330,8 @@ impl Configuration {
     }
 
     fn check_raft(&self) -> Result<(), ConfigError> {
-        let (heartbeat, min) = (self.settings.heartbeat_ticks, self.settings.election_ticks_min);
+        let heartbeat = self.settings.heartbeat_ticks;
+        let min = self.settings.election_ticks_min;
         if min <= heartbeat {
             let because =
                 format!("a leader sends a heartbeat only every {heartbeat} ticks (raft.heartbeat_ticks)");

@@ -104,20 +104,24 @@ impl Configuration {
         let mut keys: Vec<(String, String)> = over.clone().into_iter().collect();
         keys.retain(|(key, _)| section_of(key) == section.name());
         keys.iter().try_for_each(|(key, _)| check_key(key))?;
+
         let address = match section {
             Section::Oidc => over.get("oidc.issuer"),
             Section::Schemas => over.get("schemas.registry"),
             Section::Archive => None,
         };
+
         if address.is_some_and(String::is_empty) {
             // The other keys need the service. An operator must be able to withdraw it without a change of the files.
             let of_service = KEYS.iter().filter(|key| section_of(key.name) == section.name());
             keys.extend(of_service.map(|key| (key.name.to_owned(), key.default.to_owned())));
         }
+
         for (withdrawn, _) in over.iter().filter(|(key, value)| key.ends_with(".issuer") && value.is_empty())
         {
             keys.extend(oidc::needing_issuer(withdrawn).map(|key| (key, String::new())));
         }
+
         let overlaid = Self::with_keys(Some(self), &keys).map_err(of_cluster)?;
         self.check_secrets(&overlaid)?;
         self.check_keys_of_issuers(&overlaid, over)?;
@@ -142,6 +146,7 @@ impl Configuration {
             if !of_file.iter().any(|old| old.name == issuer.name && old.iss != issuer.iss) {
                 continue;
             }
+
             let keys =
                 if issuer.jwks_file.is_some() { issuer.key("jwks_file") } else { issuer.key("jwks_url") };
             let has_keys = issuer.jwks_file.is_some() || issuer.jwks_url.is_some();
@@ -154,7 +159,8 @@ impl Configuration {
 
     fn check_secrets(&self, overlaid: &Self) -> Result<(), SettingError> {
         for (secret, key) in SECRETS {
-            let (address, own) = (overlaid.text_of(key), self.text_of(key));
+            let address = overlaid.text_of(key);
+            let own = self.text_of(key);
             let mut allowed = self.settings.secret_addresses.iter().chain([&own]);
             let is_allowed =
                 allowed.any(|allowed| allowed.trim_end_matches('/') == address.trim_end_matches('/'));
@@ -215,6 +221,7 @@ mod tests {
         ] {
             assert!(matches!(check_key(key), Err(SettingError::OfNode { .. })), "{key}");
         }
+
         let unknown = check_key("archive.ulr").unwrap_err().to_string();
         assert!(unknown.contains("did you mean `archive.url`"), "{unknown}");
         let shared = values(&[("oidc.issuer", "https://old.example"), ("oidc.audience", "tidelog")]);
@@ -255,7 +262,8 @@ mod tests {
     /// Regression: the cluster took no backup, and was healthy.
     #[test]
     fn a_schedule_needs_an_archive() {
-        let (schedule, archive) = (("archive.backup_hours", "24"), ("archive.url", "s3://logs"));
+        let schedule = ("archive.backup_hours", "24");
+        let archive = ("archive.url", "s3://logs");
         let overlaid = |own: &[_], over: &[_]| file(own).overlaid(Section::Archive, &values(over));
         overlaid(&[schedule], &[archive]).unwrap();
         for refused in [overlaid(&[], &[schedule]), overlaid(&[schedule, archive], &[("archive.url", "")])] {

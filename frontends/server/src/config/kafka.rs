@@ -34,12 +34,14 @@ impl Configuration {
         self.check_development()?;
         self.check_listener_names()?;
         self.check_kafka_files()?;
+
         let mut seen = BTreeSet::new();
         for (name, address) in listening.iter() {
             if !seen.insert(*address) {
                 let allowed = "an address for each listener that no other one uses";
                 return self.reject("kafka.listen", &format!("two listeners would use {address}"), allowed);
             }
+
             let is_open = !address.ip().is_loopback() && !self.kafka_security(name).has_tls();
             if is_open && !self.settings.kafka_allow_plaintext && !self.settings.development {
                 return Err(ConfigError::Exposed {
@@ -60,6 +62,7 @@ impl Configuration {
         if !self.settings.development || self.settings.tls_ca.is_none() {
             return Ok(());
         }
+
         let allowed = "false; for a cluster in a trusted network, set `kafka.allow_plaintext`";
         self.reject("development", "`tls.ca` lets other nodes join", allowed)
     }
@@ -89,6 +92,7 @@ impl Configuration {
             ("kafka.tls_key", &settings.kafka_tls_key, &encrypted),
             ("kafka.tls_client_ca", &settings.kafka_tls_client_ca, &by_certificate),
         ];
+
         for (key, path, needed) in given {
             if let (None, Some(because)) = (path, needed) {
                 let allowed = "the path of a PEM file: `tidelog certs kafka` creates one";
@@ -104,6 +108,7 @@ impl Configuration {
             let allowed = "the address that Kafka clients use for this node, or `advertise_host`";
             return self.reject("kafka.advertise", &format!("clients cannot connect to {address}"), allowed);
         }
+
         // The node may still get a longer port than 0.
         let longest = advertised.map(|_, address| Address::new(address.host(), u16::MAX));
         let bytes = longest.to_string().len();

@@ -226,6 +226,7 @@ impl Configuration {
             let because = "it equals `oidc.audience`, so the API would accept the ID tokens of the console";
             return self.reject("oidc.console.client_id", because, "a client of its own at the provider");
         }
+
         let issuers = settings.issuers();
         for (place, issuer) in issuers.iter().enumerate() {
             self.check_addresses(issuer)?;
@@ -264,6 +265,7 @@ impl Configuration {
             let allowed = "a URL that begins with https://, or with http:// for a loopback address";
             return self.reject(&issuer.key("issuer"), &because, allowed);
         }
+
         // One HTTP client calls both, and it must not send plain HTTP to a proxy.
         if issuer
             .jwks_url

@@ -61,6 +61,7 @@ pub(super) fn environment(
         if foreign_variable(rest) || variable_of_a_service(&name, &value) {
             continue;
         }
+
         let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {
             let suggestion = nearest(&name, KEYS.iter().map(Key::variable));
             return Err(ConfigError::UnknownKey { key: name, origin, suggestion });
@@ -173,6 +174,7 @@ impl FileReader<'_> {
             }
             return Ok(());
         }
+
         let origin = Origin::File { path: self.path.to_owned(), line: line_of(self.content, at) };
         let key = declaration(name, &origin)?;
         let Some(mut text) = text_of(value.get_ref()) else {
@@ -183,6 +185,7 @@ impl FileReader<'_> {
             let directory = self.path.parent().unwrap_or(Path::new(""));
             text = directory.join(&text).to_string_lossy().into_owned();
         }
+
         self.layer.insert(name.to_owned(), Text { text, origin });
         Ok(())
     }
@@ -220,6 +223,7 @@ fn item_text(item: &DeValue<'_>) -> Option<String> {
     if let Some(text) = item.as_str() {
         return Some(text.to_owned());
     }
+
     let fields = item.as_table().filter(|fields| fields.len() == 2)?;
     let field = |name: &str| {
         let value = fields.get(name)?.get_ref();

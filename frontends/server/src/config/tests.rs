@@ -14,6 +14,7 @@ fn run(flags: &[&str], variables: &[(&str, &str)], file: &str) -> Result<Configu
     if !file.is_empty() {
         arguments.extend(["--config", "conf/node.toml"].map(OsString::from));
     }
+
     let variables = variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     match load(arguments.into_iter(), variables, |_| Ok(file.to_owned()))? {
         Invocation::Run { configuration, .. } => Ok(*configuration),
@@ -87,11 +88,13 @@ fn variables_of_kubernetes_services_are_ignored() {
         ("TIDELOG_PROFILE", "client.toml"),
         ("PATH", "/bin"),
     ];
+
     assert_eq!(run(&[], &variables, "").unwrap().settings.base_port, 7400);
     for key in KEYS {
         let text = message(run(&[], &[(&key.variable(), "\0")], ""));
         assert!(text.contains(key.name), "{} has an effect: {text}", key.variable());
     }
+
     let text = message(run(&[], &[("TIDELOG_PORT", "8000")], ""));
     assert!(text.contains("unknown key `TIDELOG_PORT`"), "{text}");
 }
@@ -103,12 +106,14 @@ fn an_invalid_value_is_rejected_with_key_value_place_and_allowed_values() {
         text,
         "E2204 conf/node.toml line 3: key `logging.format` cannot be `xml`; allowed: one of text, json"
     );
+
     let text = message(run(&[], &[("TIDELOG_RAFT_DATA_GROUPS", "-1")], ""));
     assert_eq!(
         text,
         "E2204 environment variable TIDELOG_RAFT_DATA_GROUPS: key `raft.data_groups` cannot be `-1`; \
          allowed: a whole number from 1 to 1000"
     );
+
     let text = message(run(&["--limits-batch-bytes", "17MiB"], &[], ""));
     assert!(text.starts_with("E2204 flag --limits-batch-bytes: key `limits.batch_bytes` cannot be `17MiB`"));
     let text = message(run(&[], &[], "node = 1.5\n"));
@@ -235,6 +240,7 @@ fn a_node_that_listens_on_every_interface_needs_an_advertised_host() {
         "--listen-admin",
         "127.0.0.1:7403",
     ];
+
     let text = message(run(&flags, &[], ""));
     assert!(text.contains("key `advertise_host` cannot be ``"), "{text}");
     let configuration = run(&[&flags[..], &["--advertise-host", "10.0.0.9"]].concat(), &[], "").unwrap();
@@ -253,6 +259,7 @@ fn kafka_clients_are_served_on_request_and_on_loopback_addresses() {
     let allowed = [&open[..], &["--kafka-allow-plaintext", "true"]].concat();
     let allowed = run(&allowed, &[], "").unwrap();
     assert_eq!(allowed.advertised_kafka(&allowed.endpoints().kafka).to_string(), "10.0.0.9:9092");
+
     let everywhere = ["--kafka-listen", "0.0.0.0:9092", "--kafka-allow-plaintext", "true"];
     let text = message(run(&everywhere, &[], ""));
     assert!(text.contains("key `kafka.advertise` cannot be ``"), "{text}");
@@ -268,6 +275,7 @@ fn several_listeners_have_their_own_addresses_and_security() {
         text.contains("key `kafka.tls_cert` cannot be ``") && text.contains("outside=sasl_tls"),
         "{text}"
     );
+
     let files = format!("{file}tls_cert = \"k.pem\"\ntls_key = \"k.key\"\n");
     let both = run(&[], &[], &files).unwrap();
     let advertised = both.advertised_kafka(&both.endpoints().kafka);
@@ -289,6 +297,7 @@ fn several_listeners_have_their_own_addresses_and_security() {
         let text = message(run(flags, &[], &files));
         assert!(text.contains(expected), "{flags:?}: {text}");
     }
+
     // The cluster stores the addresses of all listeners in one short text.
     let long = format!("outside={}:9094", ["a".repeat(60).as_str(); 4].join("."));
     let text = message(run(&["--kafka-advertise", &long], &[], &files));
@@ -307,6 +316,7 @@ fn host_names_are_allowed_for_all_addresses_that_other_machines_use() {
         "tidelog-0.tidelog:7400",
         "as `peers` says"
     );
+
     let named = [&tls[..], &everywhere, &peers, &["--advertise-host", "db.example"]].concat();
     let pod = run(&named, &[], "").unwrap();
     assert_eq!(pod.advertised(pod.endpoints().peers).to_string(), "db.example:7401");
@@ -334,6 +344,7 @@ fn the_variables_of_a_stateful_set_are_consistent() {
         ("TIDELOG_TLS_CERT", "/tls/node-1.pem"),
         ("TIDELOG_TLS_KEY", "/tls/node-1.key"),
     ];
+
     let pod = run(&[], &variables, "").unwrap();
     let told = |listening| pod.advertised(listening).to_string();
     assert_eq!(told(pod.endpoints().native), "tidelog-1.tidelog.default.svc:7400");
@@ -372,6 +383,7 @@ fn the_printed_configuration_has_the_same_effect_as_the_original() {
     let first = run(&flags, &[], "").unwrap();
     let second = run(&[], &[], &first.effective()).unwrap();
     assert_eq!(first.settings, second.settings);
+
     let arguments = ["--check-config", "--node", "7"].map(OsString::from);
     let printed = load(arguments.into_iter(), std::iter::empty(), |_| Ok(String::new())).unwrap();
     let Invocation::Check(checked) = printed else { panic!("--check-config starts nothing") };
@@ -385,6 +397,7 @@ fn each_key_has_its_own_flag_and_variable_and_a_valid_default() {
     let variables: BTreeSet<_> = KEYS.iter().map(Key::variable).collect();
     assert_eq!(flags.len(), KEYS.len());
     assert_eq!(variables.len(), KEYS.len());
+
     let defaults = Configuration::from_layers(&[]).unwrap().settings.texts();
     for (key, (name, text)) in KEYS.iter().zip(&defaults) {
         assert_eq!(
@@ -468,6 +481,7 @@ proptest! {
         for millis in [number, number * 1_000, number * 60_000] {
             prop_assert_eq!(time.parse(&time.show(&millis)), Some(millis));
         }
+
         let count = Number { min: 0, max: u64::MAX };
         prop_assert_eq!(count.parse(&count.show(&number)), Some(number));
         let peers: BTreeMap<_, _> = nodes

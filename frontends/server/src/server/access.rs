@@ -41,6 +41,7 @@ pub(super) fn warn_of_others(settings: &Settings, key: &Path) {
     if settings.development {
         tracing::warn!("{Development}");
     }
+
     let found =
         [exposed(&settings.data_dir, "the records", "700"), exposed(key, "the node's private key", "600")];
     let keys = [
@@ -49,6 +50,7 @@ pub(super) fn warn_of_others(settings: &Settings, key: &Path) {
         (&settings.encryption_key_file, "the master keys"),
     ];
     let keys = keys.map(|(key, what)| exposed(key.as_ref()?, what, "600"));
+
     for exposed in found.into_iter().chain(keys).flatten() {
         tracing::warn!("{exposed}");
     }
@@ -78,6 +80,7 @@ mod tests {
             exposed(path, "the records", "700").map(|exposed| exposed.to_string())
         };
         assert_eq!(asked(0o700), None);
+
         let text = asked(0o755).unwrap();
         assert!(text.starts_with(&format!("E2244 {}: mode 755 ", path.display())), "{text}");
         assert!(text.ends_with(&format!("`chmod 700 {}`", path.display())), "{text}");

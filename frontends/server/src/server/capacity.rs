@@ -75,6 +75,7 @@ impl Capacity {
         let of_machine = machine.memory.map(|available| ((available.bytes / 4 * 3) >> 20) << 20);
         let memory = settings.memory.or(of_machine).map_or(MemoryLimit::FULL, MemoryLimit::new);
         let has_kafka = !settings.kafka_listen.is_empty();
+
         // Each node has places for one such front-end.
         let others = front_ends.saturating_sub(1 + usize::from(has_kafka)).max(1);
         let other_connections =
@@ -85,6 +86,7 @@ impl Capacity {
         let [kafka, native] =
             [kafka, memory.native_connections()].map(|fit| fit.min(narrow(CONNECTIONS_MAX)));
         let of_key = |bytes| narrow(bytes).saturating_mul(FULL_CONNECTIONS_MAX);
+
         Self {
             memory,
             kafka_connections: settings.connections.filter(|_| has_kafka).map_or(kafka, narrow),
@@ -109,7 +111,8 @@ impl Capacity {
 
     /// The limits that do not fit.
     pub(super) fn excesses(&self, settings: &Settings) -> Vec<Excess> {
-        let (memory, fitting) = (self.memory.bytes(), self.fitting_connections);
+        let memory = self.memory.bytes();
+        let fitting = self.fitting_connections;
         let of_memory =
             self.machine.memory.filter(|available| available.bytes < memory).map(|available| Excess {
                 problem: format!("the node plans with {} MiB, but {available}", memory >> 20),
@@ -122,6 +125,7 @@ impl Capacity {
                 ),
                 next: "remove the key, or raise `limits.memory` and the limit of open files",
             });
+
         let of_requests = (wide(self.request_bytes) > memory / 2).then(|| Excess {
             problem: format!(
                 "`limits.in_flight_bytes` allows {} MiB of requests, which is more than half of the node's {} MiB",
@@ -173,9 +177,11 @@ impl fmt::Display for Capacity {
             Some(available) => write!(out, "({available})")?,
             None => write!(out, "(that of the machine is unknown: set `limits.memory`)")?,
         }
+
         if let Some(files) = self.machine.open_files {
             write!(out, ", {files} open files")?;
         }
+
         write!(
             out,
             ", {} Kafka connections, {} native connections, {} of HTTP, {} MiB for large requests, {} MiB for the responses \

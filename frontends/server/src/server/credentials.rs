@@ -37,7 +37,9 @@ pub(super) struct PemPaths {
 
 /// The configured files, if any.
 pub(super) fn given(settings: &Settings) -> Option<PemPaths> {
-    let (ca, cert, key) = (settings.tls_ca.clone()?, settings.tls_cert.clone()?, settings.tls_key.clone()?);
+    let ca = settings.tls_ca.clone()?;
+    let cert = settings.tls_cert.clone()?;
+    let key = settings.tls_key.clone()?;
     Some(PemPaths { ca, cert, key })
 }
 
@@ -73,15 +75,19 @@ pub(super) fn load(
     node: NodeId,
 ) -> Result<Credentials, ServerError> {
     let read = |path| read_text(storage, path);
-    let (ca, cert, key) = (read(&paths.ca)?, read(&paths.cert)?, read(&paths.key)?);
+    let ca = read(&paths.ca)?;
+    let cert = read(&paths.cert)?;
+    let key = read(&paths.key)?;
     let credentials = Credentials::parse(
         &PemFile { path: &paths.ca, text: &ca },
         &PemFile { path: &paths.cert, text: &cert },
         &PemFile { path: &paths.key, text: &key },
     )?;
+
     if matches!(credentials.holder(), Holder::Node(found) if *found == node) {
         return Ok(credentials);
     }
+
     let found = credentials.holder().to_string();
     Err(ServerError::WrongCertificate { path: paths.cert.clone(), found, expected: node })
 }
@@ -122,6 +128,7 @@ pub fn create_certificates(dir: &Path, nodes: u64) -> Result<(), ServerError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(file(&authority, "read", source)),
     }
+
     let nodes: Vec<NodeId> = (0..nodes).map(NodeId).collect();
     issue(&OsStorage, dir, ClusterId(super::random()?), &nodes)
 }
@@ -133,18 +140,21 @@ fn issue(storage: &dyn Storage, dir: &Path, cluster: ClusterId, nodes: &[NodeId]
         Ok(()) | Err(rustix::io::Errno::EXIST) => {}
         Err(errno) => return Err(file(dir, "create the directory", errno.into())),
     }
+
     let above = dir.join("..");
     storage.sync_dir(&above).map_err(|source| file(&above, "sync the directory", source))?;
     let write = |path: &Path, text: &str| {
         replace_file(storage, path, text.as_bytes()).map_err(|source| file(path, "write", source))
     };
     write(&dir.join("ca.key"), &authority.key_pem())?;
+
     for node in nodes {
         let pair = authority.issue_node(*node)?;
         let paths = PemPaths::of_node(dir, *node);
         write(&paths.key, &pair.key)?;
         write(&paths.cert, &pair.cert)?;
     }
+
     let pair = authority.issue_client(CLIENT)?;
     let paths = PemPaths::named(dir, "client");
     write(&paths.key, &pair.key)?;

@@ -93,6 +93,7 @@ pub(super) fn decide(
             "remove --join once this node is a member: a start without its volume would give that volume up"
         );
     }
+
     let wanted = match mode {
         StartMode::Join => Some(Start::Join),
         StartMode::Rejoin => Some(Start::Rejoin { given_up: GivenUp::Everything }),
@@ -101,6 +102,7 @@ pub(super) fn decide(
     if let Some(start) = wanted {
         return if configuration.has_other_peers() { Ok(start) } else { Err(ServerError::NobodyToJoin) };
     }
+
     let hosts: BTreeSet<_> = settings.peers.keys().copied().chain([NodeId(settings.node)]).collect();
     if mode == StartMode::Bootstrap || mode == StartMode::Usual && configuration.is_bare() {
         return Ok(Start::Bootstrap { voters: hosts.into_iter().collect() });
@@ -113,6 +115,7 @@ pub(super) fn decide(
         };
         return Ok(Start::ByRule(FoundingPlan { hosts, zones: settings.zones.clone(), users }));
     }
+
     match owner {
         Some(_) => Ok(Start::Resume),
         None => Err(ServerError::NotFormatted { path: settings.data_dir.clone() }),
@@ -164,12 +167,14 @@ mod tests {
 
     #[test]
     fn every_row_of_the_table_holds() {
-        let (bare, member) = (configuration(&[]), configuration(&MEMBER));
+        let bare = configuration(&[]);
+        let member = configuration(&MEMBER);
         for owner in [None, Some(IDENTITY)] {
             let bootstrapped = |configuration, mode| decide(configuration, mode, owner).unwrap();
             assert_eq!(voters(&bootstrapped(&member, StartMode::Bootstrap)), [NodeId(0), NodeId(1)]);
             assert_eq!(voters(&bootstrapped(&bare, StartMode::Bootstrap)), [NodeId(0)]);
             assert_eq!(voters(&bootstrapped(&bare, StartMode::Usual)), [NodeId(0)]);
+
             let plan = FoundingPlan {
                 hosts: [NodeId(0), NodeId(1)].into(),
                 zones: BTreeSet::new(),
@@ -177,6 +182,7 @@ mod tests {
             };
             assert_eq!(bootstrapped(&member, StartMode::Usual), Start::ByRule(plan));
             assert_eq!(bootstrapped(&member, StartMode::Join), Start::Join);
+
             let everything = Start::Rejoin { given_up: GivenUp::Everything };
             assert_eq!(bootstrapped(&member, StartMode::Rejoin), everything);
             for mode in [StartMode::Join, StartMode::Rejoin] {
@@ -184,6 +190,7 @@ mod tests {
                 assert!(error.to_string().starts_with("E2213"), "{error}");
             }
         }
+
         assert_eq!(decide(&member, StartMode::Resume, Some(IDENTITY)).unwrap(), Start::Resume);
         let error = decide(&member, StartMode::Resume, None).unwrap_err();
         assert!(error.to_string().starts_with("E2210"), "{error}");

@@ -24,7 +24,8 @@ pub(super) struct HostFiles {
 impl HostFiles {
     /// The configured files, if any.
     pub(super) fn given(settings: &Settings) -> Option<Self> {
-        let (cert, key) = (settings.kafka_tls_cert.clone()?, settings.kafka_tls_key.clone()?);
+        let cert = settings.kafka_tls_cert.clone()?;
+        let key = settings.kafka_tls_key.clone()?;
         Some(Self { cert, key, client_ca: settings.kafka_tls_client_ca.clone() })
     }
 
@@ -39,13 +40,14 @@ impl HostFiles {
 
     /// Reads and checks the files.
     pub(super) fn load(&self, storage: &dyn Storage) -> Result<HostCredentials, ServerError> {
-        let (cert, key) = (read_text(storage, &self.cert)?, read_text(storage, &self.key)?);
+        let cert = read_text(storage, &self.cert)?;
+        let key = read_text(storage, &self.key)?;
         let client_ca =
             self.client_ca.as_ref().map(|path| Ok::<_, ServerError>((path, read_text(storage, path)?)));
         let client_ca = client_ca.transpose()?;
         let client_ca = client_ca.as_ref().map(|(path, text)| PemFile { path, text });
-        let (cert, key) =
-            (PemFile { path: &self.cert, text: &cert }, PemFile { path: &self.key, text: &key });
+        let cert = PemFile { path: &self.cert, text: &cert };
+        let key = PemFile { path: &self.key, text: &key };
         Ok(HostCredentials::parse(&cert, &key, client_ca.as_ref())?)
     }
 }

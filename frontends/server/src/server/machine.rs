@@ -54,7 +54,8 @@ impl Machine {
 fn available(read: &dyn Fn(&Path) -> String) -> Option<Available> {
     let ram = number_after("MemTotal:", &read(Path::new("/proc/meminfo")))
         .map(|kib| Available { bytes: kib.saturating_mul(1024), source: "the machine's RAM" });
-    let (groups, mounts) = (read(Path::new("/proc/self/cgroup")), read(Path::new("/proc/self/mountinfo")));
+    let groups = read(Path::new("/proc/self/cgroup"));
+    let mounts = read(Path::new("/proc/self/mountinfo"));
     let of_groups = mounts
         .lines()
         .filter_map(|mount| limit_in(mount, &groups, read))
@@ -71,12 +72,15 @@ fn limit_in(mount: &str, groups: &str, read: &dyn Fn(&Path) -> String) -> Option
         _ => return None,
     };
     let mut places = places.split(' ').skip(3).map(unescaped);
-    let (root, mount_point) = (places.next()?, places.next()?);
+    let root = places.next()?;
+    let mount_point = places.next()?;
+
     // A container often sees only its own part of the hierarchy.
     let own = group(groups, version)?.strip_prefix(&root).ok()?;
     if own.components().any(|part| part == Component::ParentDir) {
         return None;
     }
+
     let limits = own.ancestors().flat_map(|one| {
         let text = |name: &str| read(&mount_point.join(one).join(name));
         let number = |name: &str| text(name).trim().parse::<u64>().ok();

@@ -39,6 +39,7 @@ impl Loader {
                 return Err(ServerError::KeysBesideRecords { path, folder });
             }
         }
+
         let timeout = Duration::from_secs(settings.encryption_key_command_seconds);
         let command =
             settings.encryption_key_command.clone().map(|command| KeySource::Command { command, timeout });
@@ -55,7 +56,8 @@ impl Loader {
     /// Loads the keys again and again, until the node stops. Handles also a reload that was asked for before this call.
     pub(super) async fn run(self, broker: Arc<Broker>, mut reloads: watch::Receiver<()>) {
         let reloading = async {
-            let (is_file, mut is_loaded) = (matches!(self.source, Some(KeySource::File(_))), true);
+            let is_file = matches!(self.source, Some(KeySource::File(_)));
+            let mut is_loaded = true;
             while self.source.is_some() {
                 let is_asked = tokio::select! {
                     Ok(()) = reloads.changed() => true,

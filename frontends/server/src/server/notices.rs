@@ -41,6 +41,7 @@ pub(super) fn write_addresses(
     let text = serde_json::to_string_pretty(&addresses)
         .map_err(|error| file(&path, "write", std::io::Error::other(error)))?;
     write(storage, &path, &format!("{text}\n"))?;
+
     if settings.addresses_file.is_some() {
         // The operator chose the path, so other users may need the file. It contains no secret.
         rustix::fs::chmod(&path, Mode::from_raw_mode(0o644))

@@ -61,6 +61,7 @@ async fn try_provider(provider: &Provider) -> Result<(), String> {
         () = fetched.notified() => {}
         () = provider.keep_keys(|_| fetched.notify_one()) => {}
     }
+
     let failed =
         |cause| Err(format!("it gets no keys of the issuer {}: {cause}", provider.settings().issuer));
     provider.status().failure.map_or(Ok(()), failed)
@@ -89,6 +90,7 @@ impl Oidc {
         if self.issuers.0.is_empty() {
             return None;
         }
+
         let refreshing = async move {
             let count = |has_succeeded: bool| {
                 broker.counts().oidc_refreshes.inc();
@@ -151,6 +153,7 @@ impl NodeEnvironment {
         for path in [&issuer.jwks_file, &secret_file].into_iter().flatten() {
             read_text(&OsStorage, path)?;
         }
+
         let name = issuer.name.as_ref().map(|name| format!(".{name}")).unwrap_or_default();
         Ok(Self {
             client: issuer.address().map(|address| http_client(address, issuer)).transpose()?,
@@ -178,6 +181,7 @@ impl Environment for NodeEnvironment {
             }
             None => client.get(url),
         };
+
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
         }

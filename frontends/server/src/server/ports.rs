@@ -177,6 +177,7 @@ fn claim_exactly(wanted: &Endpoints, front_ends: &[Binder]) -> Result<Claimed, S
         metrics: None,
         others: BTreeMap::new(),
     };
+
     let mut ports = Ports { wanted: wanted.clone(), open };
     let bound = front_ends.iter().map(|bind| bind(&mut ports)).collect::<Result<_, _>>()?;
     let tried = UdpSocket::bind(wanted.peers).and_then(|socket| socket.local_addr());

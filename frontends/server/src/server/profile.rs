@@ -63,6 +63,7 @@ impl ProfileWriter {
             key: relative(&client.key),
             nodes: vec![ProfileNode { id: identity.node, native, admin }],
         };
+
         let mut writer = Self { storage, path: data_dir.join("client.toml"), profile };
         writer.profile.nodes = writer.members(&handle.catalogue());
         writer.write()?;

@@ -210,6 +210,7 @@ mod tests {
         let path = folder.path();
         replace_file(&OsStorage, &path.join("ca.pem"), authority.cert_pem().as_bytes()).unwrap();
         write(path, &authority.issue_node(NodeId(0)).unwrap());
+
         let paths = PemPaths { ca: path.join("ca.pem"), cert: path.join("n.pem"), key: path.join("n.key") };
         let limits = LIMITS;
         let renewal = Renewal {
@@ -233,7 +234,8 @@ mod tests {
     #[tokio::test]
     async fn a_new_certificate_is_taken_and_a_broken_one_leaves_the_old_in_use() {
         let (scene, authority) = scene();
-        let (folder, counts) = (scene.folder.path(), scene.renewal.broker.counts());
+        let folder = scene.folder.path();
+        let counts = scene.renewal.broker.counts();
         assert_eq!(scene.check(Trigger::Reload, None), None);
         assert_eq!(counts.certificate_renewals.get(), 0);
 
@@ -246,10 +248,12 @@ mod tests {
         // A certificate of another node. After one check it may be half of a new pair. After two it
         // is an error.
         write(folder, &authority.issue_node(NodeId(1)).unwrap());
+
         let once = scene.check(Trigger::Timer, None);
         assert_eq!(counts.certificate_refusals.get(), 0);
         let twice = scene.check(Trigger::Timer, once);
         assert_eq!(counts.certificate_refusals.get(), 1);
+
         let text = twice.clone().map(|complaint| complaint.text).unwrap_or_default();
         assert!(text.starts_with("E2211"), "{text}");
         let thrice = scene.check(Trigger::Timer, twice);
@@ -263,12 +267,14 @@ mod tests {
     /// both only when it started.
     #[tokio::test]
     async fn a_certificate_that_kafka_clients_refuse_is_found_while_the_node_runs() {
-        let (mut scene, folder) = (scene().0, tempfile::tempdir().unwrap());
+        let mut scene = scene().0;
+        let folder = tempfile::tempdir().unwrap();
         let end = TimestampMs(SystemClock::default().wall().get() / 1000 * 1000 + 3_600_000);
         let authority = HostAuthority::create().unwrap().expiring(end);
         let host = |number: u8| format!("kafka-{number}.example.com").parse::<Host>().unwrap();
         let issue = |number| write(folder.path(), &authority.issue_server(&[host(number)]).unwrap());
         issue(0);
+
         let path = |name: &str| folder.path().join(name);
         let files = HostFiles { cert: path("n.pem"), key: path("n.key"), client_ca: None };
         let credentials = files.load(&OsStorage).unwrap();

@@ -106,6 +106,7 @@ pub(super) async fn run(
     for excess in plan.capacity.excesses(&plan.configuration.settings) {
         tracing::warn!("{excess}");
     }
+
     let signals = Arc::new(signals);
     let outcome = Box::pin(serve(&Arc::new(plan), &signals, stop)).await;
     signals.phase.send_replace(Phase::Stopped);
@@ -135,6 +136,7 @@ async fn serve(
                 reformat = must_rejoin(&serving.handle) => Event::Rejoin(reformat),
             },
         };
+
         let is_rejoin = matches!(event, Event::Rejoin(_));
         signals.phase.send_replace(if is_rejoin { Phase::Starting } else { Phase::Stopping });
         match event {
@@ -186,6 +188,7 @@ async fn end_start(
     if let Some(reason) = failures.borrow().clone() {
         return Err(ServerError::Failed { reason });
     }
+
     match ended {
         Ok(Ok(result)) => result,
         Ok(Err(panic)) => Err(ServerError::Failed { reason: format!("its start has ended: {panic}") }),
@@ -239,6 +242,7 @@ async fn stop_in_time(
         stopped = timeout(Duration::from_secs(seconds), Box::pin(serving.stop())) => Ok(stopped),
     };
     let failed = failures.borrow().clone();
+
     match failed.map_or(stopped, Err) {
         Ok(Ok(stopped)) => stopped,
         Ok(Err(_late)) => {
@@ -263,6 +267,7 @@ impl Serving {
         self.tasks.abort_all();
         self.front_ends.announce_stop().await;
         self.broker.flush_audit_log().await;
+
         let mut stopping = self.handle.watch_stopping();
         let refusing = async {
             // The node serves until it has transferred its leadership, so that clients learn the name

@@ -56,6 +56,7 @@ fn registry(settings: &Settings) -> Result<Option<HttpRegistry>, ServerError> {
     if let Some((_, path)) = &login {
         read_text(&OsStorage, path)?;
     }
+
     let untrusted = |reason| ServerError::RegistryTls { reason };
     let client = http::client(Client::builder().no_proxy(), url, settings.schemas_ca.as_deref(), untrusted)?;
     let url = url.trim_end_matches('/').to_owned();

@@ -35,9 +35,11 @@ impl SourceFiles {
             address: "its brokers".to_owned(),
             cause: "this node stops".to_owned(),
         };
-        let (folder, file) = (self.folder.clone(), name.to_owned());
+        let folder = self.folder.clone();
+        let file = name.to_owned();
         let (mut servers, security) =
             tokio::task::spawn_blocking(move || read(&folder, &file)).await.map_err(|_| stops())??;
+
         if let Some(address) = address {
             servers = vec![address.to_owned()];
         } else if let Some(first) =
@@ -45,11 +47,14 @@ impl SourceFiles {
         {
             servers.rotate_left(first);
         }
-        let (security, mut attempts) = (Arc::new(security), Vec::new());
+
+        let security = Arc::new(security);
+        let mut attempts = Vec::new();
         for server in servers {
             let security = Arc::clone(&security);
             attempts.push(async move { Connection::open(&server, MIRROR_CLIENT_ID, &security).await });
         }
+
         match tidelog_tls::first_success(attempts).await {
             Ok(connection) => Ok(Box::new(TcpLink { name: name.to_owned(), connection })),
             // A wrong password matters more than a broker that is down.
@@ -77,7 +82,8 @@ impl Sources for SourceFiles {
 fn read(folder: &Path, name: &str) -> Result<(Vec<String>, Security), SourceError> {
     check_name(name)?;
     let file = folder.join(format!("{name}.properties"));
-    let (name, path) = (|| name.to_owned(), || file.display().to_string());
+    let name = || name.to_owned();
+    let path = || file.display().to_string();
     let text = std::fs::read_to_string(&file).map_err(|error| SourceError::NoFile {
         name: name(),
         path: path(),
@@ -86,6 +92,7 @@ fn read(folder: &Path, name: &str) -> Result<(Vec<String>, Security), SourceErro
     let bad = |problem: String| SourceError::BadFile { name: name(), path: path(), problem };
     let mut properties = Properties::parse(&text, folder);
     let listed = properties.take("bootstrap.servers").or(properties.take("metadata.broker.list"));
+
     // The message omits the value: a continued line may have joined a secret to it.
     let servers = listed.as_deref().and_then(servers).ok_or_else(|| {
         bad("`bootstrap.servers` is missing or wrong: write a list such as `kafka-1:9092,kafka-2:9092`"

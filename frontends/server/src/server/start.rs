@@ -79,10 +79,12 @@ fn prepare(
     master_keys: MasterKeys,
 ) -> Result<Prepared, ServerError> {
     let settings = &configuration.settings;
-    let (node, data_dir) = (NodeId(settings.node), &settings.data_dir);
+    let node = NodeId(settings.node);
+    let data_dir = &settings.data_dir;
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let owner = directory::owner(storage.as_ref(), data_dir)?;
     tidelog_node::downgrade::check(storage.as_ref(), data_dir, limits::apply_version_max(settings))?;
+
     let start = directory::decide(configuration, mode, owner)?;
     tidelog_engine::directory::raft_volume::check(storage.as_ref(), data_dir, settings.raft_dir.as_deref())?;
     let (paths, client) = match credentials::given(settings) {
@@ -98,6 +100,7 @@ fn prepare(
             (credentials::own_node(data_dir, node), Some(credentials::own_client(data_dir)))
         }
     };
+
     let credentials = credentials::load(storage.as_ref(), &paths, node)?;
     let host_files = HostFiles::given(settings);
     let host_credentials = host_files.map(|files| files.load(storage.as_ref())).transpose()?;
@@ -127,7 +130,8 @@ pub(super) async fn start(
 ) -> Result<(Serving, Result<(), ServerError>), ServerError> {
     let Plan { configuration, capacity, .. } = plan;
     let settings = &configuration.settings;
-    let (own, mode) = (Arc::clone(configuration), plan.mode);
+    let own = Arc::clone(configuration);
+    let mode = plan.mode;
     let (keys, mut prepared) = blocking(move || {
         let keys = Loader::new(&own.settings)?;
         let prepared = prepare(&own, mode, keys.load()?)?;
@@ -135,6 +139,7 @@ pub(super) async fn start(
         Ok((keys, prepared))
     })
     .await?;
+
     let wanted = configuration.endpoints();
     let (addresses, bound) = match again {
         Some(start) => {
@@ -148,13 +153,15 @@ pub(super) async fn start(
 
     let metrics = Arc::new(NodeMetrics::default());
     let broker = new_broker(settings, capacity, Arc::clone(&metrics));
-    let (own, served) = (Arc::clone(configuration), Arc::clone(&broker));
+    let own = Arc::clone(configuration);
+    let served = Arc::clone(&broker);
     let ((services, oidc), archive) =
         blocking(move || Ok((Services::attach(&own, &served)?, archive(&own.settings)?))).await?;
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
     if let Some(credentials) = &prepared.admin_credentials {
         broker.access().attach_admin_certificate(credentials.clone());
     }
+
     let mut front_ends = FrontEnds::default();
     let requests = RequestMemory::new(&broker, capacity.request_bytes);
     let clients = |name, connections, answer_bytes| {
@@ -165,6 +172,7 @@ pub(super) async fn start(
             requests.clone(),
         )
     };
+
     let host = Host {
         clients: clients("embedded", 1, capacity.page_bytes),
         configuration: Arc::clone(configuration),
@@ -177,6 +185,7 @@ pub(super) async fn start(
         archive_url: services.archive_url.clone(),
         stop: front_ends.stop.clone(),
     };
+
     let serve = |front_ends: &mut FrontEnds, Bound { name, connections_max, answer_bytes_max, serve, .. }| {
         let host = Host {
             clients: clients(name, connections_max(capacity), answer_bytes_max(capacity)),
@@ -192,11 +201,13 @@ pub(super) async fn start(
     let config =
         node_config(configuration, capacity.memory, &prepared, &host.addresses, archive, metrics, fatal)?;
     signals.enter(Phase::Recovering(Arc::downgrade(&broker)));
+
     let backup_seed = random_u64()?;
     let handle = Node::start(config).await?;
     for note in handle.recovery_notes() {
         tracing::info!("recovery: {note}");
     }
+
     broker.attach(handle.clone());
     broker.start_audit_log(settings.audit_create);
     services.follow_cluster(&broker, oidc);
@@ -214,6 +225,7 @@ pub(super) async fn start(
         #[cfg(feature = "otlp")]
         traces: None,
     };
+
     let served = late.into_iter().try_for_each(|bound| serve(&mut serving.front_ends, bound));
     // A front-end may have ended during the recovery.
     let served = served.and_then(|()| serving.front_ends.check());
@@ -236,13 +248,17 @@ async fn open(
     {
         serving.traces = super::traces::Traces::start(&serving.broker, &configuration.settings)?;
     }
+
     let unexpected = |error| BrokerError::Unexpected { outcome: format!("{error}") }.to_string();
     let session =
         Arc::new(clients.open_own().map_err(|error| ServerError::Failed { reason: unexpected(error) })?);
-    let (own, handle, endpoints) = (Arc::clone(configuration), serving.handle.clone(), addresses.clone());
+    let own = Arc::clone(configuration);
+    let handle = serving.handle.clone();
+    let endpoints = addresses.clone();
     let prepared =
         blocking(move || announce(&own, &handle, &endpoints, &prepared).map(|()| prepared)).await?;
     let renewal = renewal(configuration, prepared, addresses, &serving.broker);
+
     serving.tasks.spawn(renewal.run(signals.reloads.clone()).boxed());
     signals.enter(Phase::Running {
         broker: Arc::downgrade(&serving.broker),
@@ -254,7 +270,8 @@ async fn open(
 }
 
 fn new_broker(settings: &Settings, capacity: &Capacity, metrics: Arc<NodeMetrics>) -> Arc<Broker> {
-    let (limits, admins) = (limits::of_requests(settings, capacity.memory), settings.access_admins.clone());
+    let limits = limits::of_requests(settings, capacity.memory);
+    let admins = settings.access_admins.clone();
     let broker =
         Broker::new(NodeId(settings.node), limits, admins, metrics, tidelog_broker::Effects::system());
     capacity.publish(broker.counts());
@@ -265,7 +282,8 @@ fn new_broker(settings: &Settings, capacity: &Capacity, metrics: Arc<NodeMetrics
 fn spawn_tasks(broker: &Arc<Broker>, handle: &NodeHandle, configuration: &Configuration) {
     let sources = Arc::new(SourceFiles::new(configuration.mirror_sources()));
     drop(tidelog_mirror::start(Arc::clone(broker), handle.clone(), sources));
-    let (watching, naming) = (Arc::clone(broker), Arc::clone(broker));
+    let watching = Arc::clone(broker);
+    let naming = Arc::clone(broker);
     tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
     if let Some(name) = configuration.settings.cluster_name.clone() {
         tokio::spawn(async move { drop(naming.cluster().give_first_name(name).await) }.boxed());
@@ -304,6 +322,7 @@ fn renewal(
             hosts: host_certificates::hosts(configuration, endpoints),
         });
     }
+
     if let Some((files, credentials)) = HostFiles::of_admin(settings).zip(admin_credentials)
         && let Some(admin) = endpoints.admin
     {
@@ -353,6 +372,7 @@ fn announce(
     };
     let profile = client.as_ref().map(begin).transpose()?;
     let addresses = notices::write_addresses(storage.as_ref(), configuration, endpoints)?;
+
     tracing::info!(
         node = %identity.node,
         cluster = %identity.cluster,

@@ -31,6 +31,7 @@ impl Traces {
         let Some(endpoint) = &settings.otlp_endpoint else { return Ok(None) };
         // The HTTP client uses the cryptography of the process. The archive may have chosen it already.
         rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+
         let exporter =
             SpanExporter::builder().with_http().with_endpoint(endpoint).build().map_err(|error| {
                 ServerError::System { action: "start the export of traces", source: io::Error::other(error) }
@@ -46,6 +47,7 @@ impl Traces {
             SdkTracerProvider::builder().with_resource(resource.build()).with_sampler(Sampler::AlwaysOn);
         let provider = provider.with_batch_exporter(exporter).build();
         let tracer = provider.tracer("tidelog");
+
         broker
             .records()
             .trace_appends(settings.otlp_sample_per_million, move |append| export(&tracer, append));
@@ -72,6 +74,7 @@ fn export(tracer: &SdkTracer, append: &AppendTrace<'_>) {
         number("tidelog.batch.bytes", append.bytes),
         number("tidelog.generation", append.log.generation.get()),
     ];
+
     attributes
         .extend(append.channel.map(|name| KeyValue::new("messaging.destination.name", name.to_owned())));
     attributes.extend(append.group.map(|group| number("tidelog.group", group.get())));
@@ -80,6 +83,7 @@ fn export(tracer: &SdkTracer, append: &AppendTrace<'_>) {
         attributes.push(number("tidelog.base_offset", acknowledged.base_offset.get()));
         attributes.push(KeyValue::new("tidelog.duplicate", acknowledged.duplicate));
     }
+
     #[expect(clippy::disallowed_methods, reason = "only a real server exports traces")]
     let ended = std::time::SystemTime::now();
     let span = tracer.span_builder("append").with_kind(SpanKind::Server).with_attributes(attributes);

@@ -117,10 +117,12 @@ impl TotalBudget {
         lines.sort_by_cached_key(|(owner, line)| {
             (queue.served.iter().position(|served| served == *owner), line.keys().next().copied())
         });
+
         for (owner, line) in lines {
             if wanted_from.contains(owner) {
                 continue;
             }
+
             let mut granted = Vec::new();
             for (place, Waiter { connection, bytes, .. }) in &*line {
                 let mut held = connection.held();
@@ -134,15 +136,18 @@ impl TotalBudget {
                     }
                     break;
                 }
+
                 queue.clock = queue.clock.saturating_add(cost(*bytes).div_ceil(wide(line.len())));
                 queue.served.retain(|served| served != owner);
                 queue.served.push(owner.clone());
                 granted.push(*place);
             }
+
             for place in granted {
                 line.remove(&place);
             }
         }
+
         queue.lines.retain(|_, line| !line.is_empty());
         queue.served.retain(|served| queue.lines.contains_key(served));
         let before = std::mem::replace(&mut queue.wanted_from, wanted_from);
@@ -279,7 +284,8 @@ impl ConnectionBudget {
         let delivered = held.delivered;
         for response in held.sending.values_mut() {
             if delivered - response.delivered >= wide(STEP_BYTES) {
-                (response.delivered, response.ticks) = (delivered, 0);
+                response.delivered = delivered;
+                response.ticks = 0;
             }
             if is_wanted && response.ticks >= WANTED_STALL_TICKS {
                 return Some(Stalled::Unread);
@@ -287,6 +293,7 @@ impl ConnectionBudget {
             if response.age >= longest {
                 return Some(Stalled::Overdue);
             }
+
             // Last, because the first tick comes at any time.
             response.ticks += 1;
             response.age = response.age.saturating_add(tick);
@@ -324,6 +331,7 @@ impl ResponseBudget {
         if self.resize_at_once(bytes) {
             return;
         }
+
         let mut held = self.connection.held();
         held.bytes += bytes - self.bytes;
         let missing = wide(held.bytes.saturating_sub(OWN_BYTES)) - held.share.amount();
@@ -337,20 +345,25 @@ impl ResponseBudget {
         if self.bytes == 0 {
             return None;
         }
+
         let mut held = self.connection.held();
         if held.bytes > OWN_BYTES {
             held.last_number += 1;
-            let (number, delivered) = (held.last_number, held.delivered);
+            let number = held.last_number;
+            let delivered = held.delivered;
             held.sending.insert(number, Sending { delivered, ticks: 0, age: Duration::ZERO });
             self.number = Some(number);
             self.connection.is_sending.notify_one();
         }
+
         drop(held);
         let budget = Arc::new(self);
         let charged = |bytes: Bytes, progress: usize| {
             Bytes::from_owner(Charged { bytes, progress, budget: Arc::clone(&budget) })
         };
-        let (mut pieces, mut uncounted) = (Vec::with_capacity(chunks.len()), 0_usize);
+        let mut pieces = Vec::with_capacity(chunks.len());
+        let mut uncounted = 0_usize;
+
         for mut chunk in std::mem::take(chunks).into_iter().filter(|chunk| !chunk.is_empty()) {
             while uncounted + chunk.len() > STEP_BYTES {
                 // At least one byte, because a transport may drop an empty chunk early.
@@ -361,6 +374,7 @@ impl ResponseBudget {
             uncounted += chunk.len();
             pieces.extend((!chunk.is_empty()).then_some(chunk));
         }
+
         if let Some(last) = pieces.last_mut() {
             *last = charged(std::mem::take(last), uncounted);
         }
@@ -432,6 +446,7 @@ impl tidelog_broker::ResponseBudget for ResponseBudget {
             self.bytes += more;
             return;
         }
+
         let (granted, wait) = oneshot::channel();
         let _claim = Claim::new(self, more, granted);
         drop(wait.await);

@@ -160,6 +160,7 @@ impl Clients {
                 broker.with_certificate(Some(certificate.id))
             }
         };
+
         if let Some(proof) = login.proof() {
             broker.note_login(self.name, &proof);
         }
@@ -193,6 +194,7 @@ impl Clients {
         } else {
             None
         };
+
         Ok(Session {
             following: Arc::default(),
             clients: Arc::clone(self),

@@ -85,6 +85,7 @@ impl Host {
         // A client that waits for its login has no place among the connections yet.
         let queue = LoginLimiter::queue(connections_max);
         let mut connections = JoinSet::new();
+
         loop {
             let accepted = tokio::select! {
                 () = self.finishing() => break,
@@ -97,12 +98,14 @@ impl Host {
             };
             let Some(queued) = queue.enter(from.ip()) else { continue };
             let served = self.clone().serve(stream, from, queued, Arc::clone(&logins), Arc::clone(&converse));
+
             connections.spawn(async move {
                 if let Err(error) = served.await {
                     tracing::debug!(%from, %error, "a connection is closed");
                 }
             });
         }
+
         drop(listener);
         while connections.join_next().await.is_some() {}
     }
@@ -119,9 +122,11 @@ impl Host {
         let login_until = Instant::now() + limits.hello;
         let entering = timeout_at(login_until, logins.wait(from.ip())).await?;
         drop(queued);
+
         let _place =
             self.clients.accept().ok_or_else(|| io::Error::other("all places for connections are taken"))?;
         stream.set_nodelay(true)?;
+
         let stream = Arc::new(stream);
         let (session, sessions) = watch::channel(None);
         let progress = Arc::new(Notify::new());
@@ -135,6 +140,7 @@ impl Host {
             session,
             entering: Some(entering),
         };
+
         tokio::select! {
             biased;
             error = session_ended(sessions.clone(), login_until) => Err(error),
@@ -208,6 +214,7 @@ impl Connection {
             self.received = BytesMut::from(&self.received[..]);
             self.reserve(self.received.len())?;
         }
+
         let limits = *self.host.clients.limits();
         let mut deadline = None;
         loop {
@@ -215,6 +222,7 @@ impl Connection {
                 self.progress.notify_one();
                 return Ok(Some(request));
             }
+
             let until = match self.received.is_empty() {
                 true => Instant::now() + IDLE_MAX,
                 false => *deadline.get_or_insert_with(|| Instant::now() + limits.stall),
@@ -300,6 +308,7 @@ impl Connection {
             Err(_) => vec![answer],
         };
         let stall = self.host.clients.limits().stall;
+
         for piece in pieces {
             let mut rest = &piece[..];
             while !rest.is_empty() {

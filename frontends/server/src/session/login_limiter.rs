@@ -105,6 +105,7 @@ impl Drop for LoginPermit {
                 taken.by_owner.insert(self.owner, more - 1);
             }
         }
+
         drop(taken);
         self.limiter.freed.notify_waiters();
     }
@@ -135,6 +136,7 @@ mod tests {
         assert!(flood("::ffff:10.0.0.1").is_empty(), "the same address");
         assert!(flood("2001:db8::2").is_empty(), "the same network");
         assert_eq!(flood("10.0.0.2").len(), 8);
+
         places.extend((3..=8).map(|last| flood(&format!("10.0.0.{last}"))));
         assert!(flood("10.0.0.9").is_empty(), "all places are taken");
         drop(places);

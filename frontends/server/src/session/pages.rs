@@ -44,6 +44,7 @@ impl Session {
         let find = || {
             self.broker.cluster().metadata(Some(&[channel.to_owned()])).map(|mut found| found.channels.pop())
         };
+
         // Another node may have created the channel, or created it again, a moment ago.
         let is_current = self.broker.catch_up_catalogue().await;
         match find()? {
@@ -68,6 +69,7 @@ impl Session {
             let reason = "a search that reads backward cannot follow new records".to_owned();
             return Err(BrokerError::InvalidRequest { reason }.into());
         }
+
         let _following = (!wait.is_zero()).then(|| Arc::clone(&self.following));
         let (page, budget) = self.unless_revoked(Box::pin(self.follow(&mut advanced, wait))).await?;
         self.replace_prepared(Some(budget));
@@ -94,10 +96,12 @@ impl Session {
                 page.unavailable.as_ref().is_some_and(|missing| !missing.partitions.is_empty());
             let begins_at_end =
                 search.follows && search.position.is_none() && search.start == SearchStart::Latest;
+
             // The end that such a partition has later would skip the records in between.
             if begins_at_end && lacks_partition {
                 return Err(BrokerError::NotReady { what: "a partition without a leader".to_owned() }.into());
             }
+
             search.position = Some(page.position.clone());
             let left = wait.saturating_sub(begun.elapsed());
             if !page.records.is_empty() || !page.gaps.is_empty() || left.is_zero() {
@@ -126,6 +130,7 @@ impl Session {
             if is_full || has_trouble || page.left == 0 || Instant::now() >= deadline {
                 return Ok(*page);
             }
+
             let rest = Search { count, position: Some(page.position.clone()), ..search.clone() };
             // The quota has counted the records so far, so the client must get them. Its next request meets a lasting error.
             let Ok(Ok(mut next)) = timeout_at(deadline + PAGE_TIME, self.step(rest, space)).await else {
@@ -134,6 +139,7 @@ impl Session {
             if !budget.resize_at_once(self.memory_for(bytes + bytes_of(&next))) {
                 return Ok(*page);
             }
+
             page.records.append(&mut next.records);
             next.records = std::mem::take(&mut page.records);
             page = next;
@@ -154,6 +160,7 @@ impl Session {
             if budget.resize_at_once(bytes) {
                 return Ok(page);
             }
+
             drop(page);
             budget.shrink(0);
             if Instant::now() >= deadline || timeout_at(deadline, budget.grow(bytes)).await.is_err() {
@@ -190,6 +197,7 @@ impl Session {
                 pause = UNWATCHED_PAUSE;
             }
         }
+
         watch.begin_wait(pause.min(wait));
         watch.wait().await;
     }

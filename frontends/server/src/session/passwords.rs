@@ -130,6 +130,7 @@ impl LoginAttempt {
             }
             return Err(SessionError::WrongPassword);
         }
+
         let user = std::mem::take(&mut self.user);
         self.succeed();
         Ok(Login::Password { user, keys: found.keys })

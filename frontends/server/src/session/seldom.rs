@@ -47,7 +47,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_event_is_polled_once_and_then_only_after_it_has_happened() {
-        let ((sender, mut receiver), polls) = (oneshot::channel(), Cell::new(0));
+        let (sender, mut receiver) = oneshot::channel();
+        let polls = Cell::new(0);
         let mut event = pin!(seldom(poll_fn(|context| {
             polls.set(polls.get() + 1);
             Pin::new(&mut receiver).poll(context)

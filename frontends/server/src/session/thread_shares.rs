@@ -139,11 +139,13 @@ impl Account {
         if IS_IN_TURN.get() {
             return work.await;
         }
+
         let mut line = &self.new;
         loop {
             if self.has_used_slice() {
                 self.wait_in(line).await;
             }
+
             let began = Instant::now();
             let polled = poll_fn(|context| {
                 let _turn = Turn::begin();
@@ -228,16 +230,19 @@ mod tests {
     #[tokio::test]
     async fn a_principal_waits_for_few_requests_of_another_one_however_many_that_has_ready() {
         for are_new in [true, false] {
-            let (shares, done) = (ThreadShares::default(), Arc::new(AtomicUsize::new(0)));
+            let shares = ThreadShares::default();
+            let done = Arc::new(AtomicUsize::new(0));
             let records = watch::Sender::new(are_new);
             let request = |user| {
-                let (done, mut records) = (Arc::clone(&done), records.subscribe());
+                let done = Arc::clone(&done);
+                let mut records = records.subscribe();
                 let mut request = share(&shares, user).run_later(Box::pin(async move {
                     records.wait_for(|has_arrived| *has_arrived).await.unwrap();
                     let began = Instant::now();
                     while began.elapsed() < TIME_SLICE {}
                     done.fetch_add(1, Ordering::Relaxed)
                 }));
+
                 // A connection may poll a request twice without a pause.
                 tokio::spawn(async move {
                     match (&mut request).now_or_never() {
@@ -246,11 +251,13 @@ mod tests {
                     }
                 })
             };
+
             let flood: Vec<_> = (0..50).map(|_| request("eve")).collect();
             if !are_new {
                 tokio::task::yield_now().await;
                 records.send_replace(true);
             }
+
             let before_bob = request("bob").await.unwrap();
             assert!(before_bob < 5, "{before_bob} requests ran first; new: {are_new}");
             futures_util::future::try_join_all(flood).await.unwrap();
@@ -262,6 +269,7 @@ mod tests {
         let shares = ThreadShares::default();
         let eve = share(&shares, "eve");
         eve.0.as_ref().unwrap().count(TIME_SLICE);
+
         let mut line: Vec<_> = (0..100).map(|_| eve.run_later(Box::pin(async {}))).collect();
         assert!(line.iter_mut().all(|request| request.now_or_never().is_none()));
         assert_eq!(shares.longest_line(), None, "a peak is normal");

@@ -49,6 +49,7 @@ impl Scene {
         let authority = HostAuthority::create().unwrap();
         std::fs::write(folder.path().join("ca.pem"), authority.cert_pem()).unwrap();
         write_pair(folder.path(), &authority, HOST);
+
         let ports = Ports::reserve();
         let path = |name: &str| folder.path().join(name).display().to_string();
         let at = |place: u16| format!("127.0.0.1:{}", ports.first() + place);
@@ -61,6 +62,7 @@ impl Scene {
             ("--kafka-tls-key", path("kafka.key")),
             ("--kafka-tls-client-ca", path("ca.pem")),
         ];
+
         let flags: Vec<&str> =
             flags.iter().flat_map(|(flag, value)| [*flag, value]).chain(more.iter().copied()).collect();
         let node = Node::start(&folder.path().join("data"), &flags).await;
@@ -96,6 +98,7 @@ impl Scene {
         let der = |text: &str| CertificateDer::from_pem_slice(text.as_bytes()).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(der(self.authority.cert_pem())).unwrap();
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let begun = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let begun = begun.unwrap().with_root_certificates(roots);
@@ -106,6 +109,7 @@ impl Scene {
             }
             None => begun.with_no_client_auth(),
         };
+
         let name = ServerName::try_from(host.to_owned()).unwrap();
         let stream = eventually_async("a connection", || TcpStream::connect(address)).await;
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
@@ -151,11 +155,13 @@ async fn clients_get_the_addresses_of_the_listener_that_they_use() {
     let all = || MetadataRequest { topics: None, ..Default::default() };
     let mut inside = Client::connect(scene.inside()).await;
     assert_eq!(broker(&ask!(inside, 9, Metadata, all())), scene.inside().to_string());
+
     let described = ask!(inside, 0, DescribeCluster, DescribeClusterRequest::default());
     assert_eq!(i32::from(scene.inside().port()), described.brokers[0].port);
     let group = FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() };
     let found = ask!(inside, 2, FindCoordinator, group);
     assert_eq!((found.error_code, found.port), (ErrorCode::NONE, i32::from(scene.inside().port())));
+
     // Such a client is set to SASL, and would otherwise only see a closed connection.
     let handshake = SaslHandshakeRequest { mechanism: "PLAIN".to_owned() };
     assert_eq!(ask!(inside, 1, SaslHandshake, handshake).error_code, ErrorCode::ILLEGAL_SASL_STATE);
@@ -171,6 +177,7 @@ async fn clients_get_the_addresses_of_the_listener_that_they_use() {
         Err(_) => Vec::new(),
     };
     assert!(answer.is_empty());
+
     scene.counted("tidelog_kafka_logins_failed_total", 1).await;
     assert!(scene.dial(scene.password(), "other.example.com", None).await.is_err(), "wrong host name");
     let logged = scene.node.logged();
@@ -185,24 +192,28 @@ async fn hostile_bytes_before_the_login_close_their_connection_only() {
     let metadata = encode_request(9, 1, None, &Request::Metadata(MetadataRequest::default()));
     let oversized = i32::try_from(KAFKA_FRAME_BYTES_BEFORE_LOGIN + 1).unwrap().to_be_bytes();
     let hostile: [&[u8]; 5] = [b"GET / HTTP/1.1\r\n\r\n", &[0xff; 64], &oversized, &[0, 0, 0, 0], &metadata];
+
     for bytes in &hostile[..2] {
         let mut stream = eventually_async("a connection", || TcpStream::connect(scene.password())).await;
         stream.write_all(bytes).await.unwrap();
         let answer = rest(&mut stream).await;
         assert!(answer.is_empty() || answer[0] == TLS_ALERT, "{answer:?}");
     }
+
     for bytes in hostile {
         let mut stream = scene.dial(scene.password(), HOST, None).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         stream.flush().await.unwrap();
         assert!(rest(&mut stream).await.is_empty(), "{bytes:?}");
     }
+
     // More requests than any client needs.
     let mut client = Client::over(scene.dial(scene.password(), HOST, None).await.unwrap());
     for _ in 0..16 {
         let found = ask!(client, 0, ApiVersions, ApiVersionsRequest::default());
         assert!(found.api_keys.iter().any(|api| api.api_key == ApiKey::SaslAuthenticate.number()));
     }
+
     assert!(rest(&mut client.stream).await.is_empty());
     scene.counted("tidelog_kafka_connections_broken_total", 8).await;
     let request = MetadataRequest { topics: None, ..Default::default() };
@@ -229,6 +240,7 @@ async fn a_new_certificate_needs_no_restart() {
     })
     .await;
     assert!(scene.dial(scene.certificate(), HOST, Some(&alice)).await.is_err());
+
     let versions = ask!(client, 3, ApiVersions, ApiVersionsRequest::default());
     assert_eq!(versions.error_code, ErrorCode::NONE);
 
@@ -274,7 +286,8 @@ async fn a_user_needs_the_password_and_permissions() {
     .await;
     admin.create("orders").await.unwrap();
 
-    let (mut denials, mut logged_in) = (Vec::new(), Vec::new());
+    let mut denials = Vec::new();
+    let mut logged_in = Vec::new();
     for (mechanism, user, password) in [
         ("PLAIN", "alice", "sesame"),
         ("SCRAM-SHA-256", "alice", "sesame"),
@@ -287,6 +300,7 @@ async fn a_user_needs_the_password_and_permissions() {
         ask!(client, 3, ApiVersions, ApiVersionsRequest::default());
         let handshake = SaslHandshakeRequest { mechanism: mechanism.to_owned() };
         assert_eq!(ask!(client, 1, SaslHandshake, handshake).error_code, ErrorCode::NONE);
+
         let last = if mechanism == "PLAIN" {
             format!("\0{user}\0{password}")
         } else {
@@ -295,6 +309,7 @@ async fn a_user_needs_the_password_and_permissions() {
             assert_eq!(error, ErrorCode::NONE);
             proof(password, &first, &challenge)
         };
+
         let (error, text) = say(&mut client, last).await;
         if (user, password) != ("alice", "sesame") {
             assert_eq!(error, ErrorCode::SASL_AUTHENTICATION_FAILED);
@@ -302,6 +317,7 @@ async fn a_user_needs_the_password_and_permissions() {
             denials.push(text);
             continue;
         }
+
         assert_eq!(error, ErrorCode::NONE);
         let topic = MetadataRequestTopic { name: Some("orders".to_owned()), ..Default::default() };
         let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
@@ -310,9 +326,11 @@ async fn a_user_needs_the_password_and_permissions() {
         assert_eq!(broker(&found), format!("{HOST}:9094"), "the advertised address");
         logged_in.push(client);
     }
+
     denials.dedup();
     assert_eq!(denials.len(), 1, "{denials:?}");
     scene.counted("tidelog_kafka_logins_failed_total", 4).await;
+
     let remove = AccessRequest::RemoveUser { name: "alice".to_owned() };
     admin.ask(protocol::Request::Access(remove), &[]).await.0.unwrap();
     for mut client in logged_in {
@@ -324,6 +342,7 @@ async fn a_user_needs_the_password_and_permissions() {
     let refused = ask!(client, 1, SaslHandshake, handshake);
     assert_eq!(refused.error_code, ErrorCode::UNSUPPORTED_SASL_MECHANISM);
     assert_eq!(refused.mechanisms, ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]);
+
     let logged = scene.node.logged();
     assert!(logged.contains("a Kafka client could not log in"), "{logged}");
     for secret in ["sesame", "Sesame", "mallory"] {
@@ -354,18 +373,21 @@ async fn after_version_0_of_the_handshake_a_user_logs_in_with_bare_messages() {
         admin.ask(protocol::Request::Access(set), &[]).await.0.ok()
     })
     .await;
+
     for (mechanism, password) in
         [("PLAIN", "x"), ("PLAIN", "y"), ("SCRAM-SHA-256", "x"), ("SCRAM-SHA-256", "y")]
     {
         let mut client = Client::over(scene.dial(scene.password(), HOST, None).await.unwrap());
         let handshake = SaslHandshakeRequest { mechanism: mechanism.to_owned() };
         assert_eq!(ask!(client, 0, SaslHandshake, handshake).error_code, ErrorCode::NONE);
+
         let last = if mechanism == "PLAIN" {
             format!("\0al\0{password}")
         } else {
             let first = "n=al,r=client";
             proof(password, first, &say_bare(&mut client, format!("n,,{first}")).await.unwrap())
         };
+
         let is_logged_in = say_bare(&mut client, last).await.is_some();
         assert_eq!(is_logged_in, password == "x", "{mechanism}");
         if is_logged_in {
@@ -387,12 +409,14 @@ async fn logins_from_one_address_queue_and_one_user_leaves_connections_for_anoth
         client.stream.flush().await.ok()?;
         client.receive(ApiKey::ApiVersions, 0).await.map(|_| client)
     };
+
     let [eve, bob] = ["eve", "bob"].map(|name| scene.authority.issue_user(name).unwrap());
     let mut held = futures_util::future::join_all((0..16).map(|_| connect(&eve))).await;
     assert_eq!(held.iter().flatten().count(), 16, "two log in at a time");
     for _ in 0..16 {
         held.push(connect(&eve).await);
     }
+
     assert_eq!(held.iter().flatten().count(), 24);
     assert!(connect(&bob).await.is_some());
 }
@@ -409,6 +433,7 @@ async fn a_share_consumer_needs_to_read_the_group_and_the_topic() {
     holder.topic = holder.join(GROUP, "orders").await.assignment.unwrap().topic_partitions[0].topic_id;
     native.produce(log, &cluster::numbered(0..2)).await.unwrap();
     assert_eq!(holder.fetch(0, 1, 30_000, &[]).await.responses[0].partitions[0].acquired_records.len(), 1);
+
     let pair = scene.authority.issue_user("alice").unwrap();
     let client = Client::over(scene.dial(scene.certificate(), HOST, Some(&pair)).await.unwrap());
     let mut alice = Member { client, id: holder.id, topic: holder.topic };
@@ -442,6 +467,7 @@ async fn a_share_consumer_needs_to_read_the_group_and_the_topic() {
     allow_reading(2, "orders").await;
     let stolen = alice.acknowledge(2, &[(0, 0, &[1])]).await;
     assert_eq!(stolen, ErrorCode::INVALID_RECORD_STATE, "another principal has its own session");
+
     let fetched = alice.fetch(3, 1, 30_000, &[]).await;
     assert_eq!(fetched.responses[0].partitions[0].acquired_records[0].first_offset, 1);
     let delete = DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] };

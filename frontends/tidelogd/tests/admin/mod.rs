@@ -36,6 +36,7 @@ async fn each_node_serves_the_whole_cluster_and_a_dead_replica_is_never_equal() 
         done(address, "POST", "/v1/channels/orders/records", record).await;
         let page = done(address, "GET", "/v1/channels/orders/partitions/0/records", Value::Null).await;
         assert_eq!(page["records"][number]["value"]["text"], address.to_string(), "{page}");
+
         let preview =
             done(address, "GET", "/v1/groups/billing/reset?to=latest&channel=orders", Value::Null).await;
         done(address, "POST", "/v1/groups/billing/reset", preview).await;
@@ -43,6 +44,7 @@ async fn each_node_serves_the_whole_cluster_and_a_dead_replica_is_never_equal() 
         assert_eq!(group["partitions"][0]["committed"], number + 1);
         done(address, "PUT", &format!("/v1/users/user-{number}"), json!({ "password": "secret" })).await;
     }
+
     let compared = async || {
         done(addresses[0], "GET", "/v1/channels/orders/replicas", Value::Null).await["partitions"][0].clone()
     };
@@ -65,11 +67,13 @@ async fn a_node_with_tls_registers_an_https_address_renews_its_certificate_and_h
         std::fs::write(&cert, pair.cert).unwrap();
         std::fs::write(&key, pair.key).unwrap();
     };
+
     issue("127.0.0.1");
     let tls = ["--admin-tls-cert", cert.to_str().unwrap(), "--admin-tls-key", key.to_str().unwrap()];
     let ports = ["--base-port", "0", "--listen-metrics", "127.0.0.1:0"];
     let node = Node::start(&data, &[tls, ports].concat()).await;
     assert_eq!(send(node.admin, "GET", "/v1/cluster", &Value::Null).await.1["code"], "E2261");
+
     let read = |name| std::fs::read_to_string(data.join(name)).unwrap();
     assert!(read("client.toml").contains(&format!("\"https://{}\"", node.admin)));
     let addresses: Value = serde_json::from_str(&read("addresses.json")).unwrap();

@@ -71,6 +71,7 @@ impl Cluster {
                 if let Ok(log) = client.create(name).await {
                     return Some(log);
                 }
+
                 let channels = client.metadata().await.channels;
                 let found = channels.into_iter().find(|channel| channel.name == name);
                 if let Some(channel) = found.filter(|channel| channel.state == ChannelState::Active) {
@@ -94,6 +95,7 @@ impl Cluster {
                     Err(error) => error.leader()?.get(),
                 });
             }
+
             // A node may still name a leader that was killed.
             let is_led = self.nodes.contains_key(&named[0]) && named.iter().all(|node| *node == named[0]);
             is_led.then_some(named[0])
@@ -141,7 +143,9 @@ impl Client {
     /// Connects with `ca.pem`, `client.pem` and `client.key` in the folder `tls` of `dir`.
     pub(crate) async fn connect(address: SocketAddr, node: NodeId, dir: &Path) -> Self {
         let read = |name: &str| std::fs::read_to_string(dir.join("tls").join(name)).unwrap();
-        let (ca, cert, key) = (read("ca.pem"), read("client.pem"), read("client.key"));
+        let ca = read("ca.pem");
+        let cert = read("client.pem");
+        let key = read("client.key");
         let file = |text| PemFile { path: dir, text };
         let credentials = Credentials::parse(&file(&ca), &file(&cert), &file(&key)).unwrap();
         Self::connect_as(address, node, &credentials, None).await.expect("the node takes the connection")
@@ -160,6 +164,7 @@ impl Client {
             transport.stream_receive_window(bytes.into());
             config.transport_config(transport.into());
         }
+
         let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
         let name = tidelog_tls::node_name(node, credentials.cluster());
         let connection = endpoint.connect_with(config, address, &name).unwrap().await.ok()?;
@@ -167,6 +172,7 @@ impl Client {
         let mut hello = BytesMut::new();
         Hello::new("test").encode(&mut hello).unwrap();
         send.write_all(&hello).await.ok()?;
+
         let mut client = Self { connection, endpoint, send, receive, received: BytesMut::new() };
         let greeted = HelloAnswer::decode(&client.frame().await?).unwrap();
         assert!(matches!(greeted, HelloAnswer::Welcome(_)));
@@ -185,6 +191,7 @@ impl Client {
             if let Some(frame) = Frame::take(&mut self.received, FrameLimits::ANSWERS).unwrap() {
                 return Some(frame);
             }
+
             let chunk = self.receive.read_chunk(usize::MAX, true).await.ok().flatten()?;
             self.received.extend_from_slice(&chunk.bytes);
         }
@@ -235,6 +242,7 @@ impl Client {
             replicas: None,
             segment_bytes: Some(64 << 10),
         };
+
         let request = Request::CreateChannels { channels: vec![new], options: ChannelOptions::default() };
         let answer = self.ask(request, &[]).await.0?;
         let Answer::ChannelsCreated(mut created) = answer else { panic!("{answer:?}") };
@@ -249,7 +257,8 @@ impl Client {
 
     /// Returns all values of the log, as this node has them.
     pub(crate) async fn values(&mut self, log: LogId) -> Vec<String> {
-        let (mut values, mut offset) = (Vec::new(), Offset(0));
+        let mut values = Vec::new();
+        let mut offset = Offset(0);
         loop {
             let fetch = FetchRequest {
                 log,
@@ -260,11 +269,13 @@ impl Client {
                 any_replica: true,
                 isolation: tidelog_broker::Isolation::Uncommitted,
             };
+
             let (answer, mut payload) = self.ask(Request::Fetch(fetch), &[]).await;
             let Ok(Answer::Fetched { next_offset, .. }) = answer else { panic!("{answer:?}") };
             if next_offset == offset {
                 return values;
             }
+
             offset = next_offset;
             while let Some(batch) = Batch::take_first(&mut payload, BatchLimits::CAP).unwrap() {
                 assert_eq!(batch.base_offset(), Some(Offset(u64::try_from(values.len()).unwrap())));

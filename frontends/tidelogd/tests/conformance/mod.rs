@@ -116,6 +116,7 @@ async fn a_quota_slows_writes_and_reads(scene: &Scene, front_end: FrontEnd) {
     const RATE: u64 = 20_000;
     // The third call waits for two records of half a second each. A bucket saves up to 100 ms.
     const THREE_CALLS_MIN: Duration = Duration::from_millis(850);
+
     let value = "x".repeat(10_000);
     let user = scene.user("importer", &[Read, Write]).await;
     let rates = Rates { produce: Some(RATE), consume: Some(RATE) };
@@ -149,6 +150,7 @@ async fn a_reader_gets_no_open_or_aborted_record(scene: &Scene, front_end: Front
     let user = scene.user("reader", &[Read]).await;
     let mut client = Client::connect(scene, front_end, &user).await.unwrap();
     scene.append("before").await;
+
     let mut producer = Producer::start(scene.kafka_for_admins(), "shop", NEW).await;
     producer.write(0, 0, 7).await;
     scene.append("after").await;
@@ -178,6 +180,7 @@ async fn slow_readers_stay_within_their_share(scene: &Scene, front_end: FrontEnd
         for reader in &mut readers {
             reader.begin_read(0, LONG).await;
         }
+
         let reported = eventually_async("a full share", async || scene.full_share(front_end, &slow).await);
         let share = timeout(LONG, reported).await.map_err(|_| "no share is full".to_owned())?;
         assert!(share.max <= SHARE_BYTES, "{share:?}");
@@ -197,11 +200,13 @@ async fn slow_readers_of_all_front_ends_fit_into_the_memory_limit() {
     let count = sized(2, 200);
     let files = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).unwrap();
+
     let (scene, id) = Scene::start_process().await;
     let process = procfs::process::Process::new(id.try_into().unwrap()).unwrap();
     let peak_bytes = || process.status().unwrap().vmhwm.unwrap() << 10;
     let value = "x".repeat(LARGE_BYTES);
     scene.append(&value).await;
+
     let slow = scene.user("slow", &[Read]).await;
     let other = scene.user("other", &[Read]).await;
     eprintln!("peak before the readers: {} MiB", peak_bytes() >> 20);
@@ -210,12 +215,14 @@ async fn slow_readers_of_all_front_ends_fit_into_the_memory_limit() {
     for front_end in FrontEnd::ALL {
         groups.push((front_end, Client::connect_many(&scene, front_end, &slow, count).await));
     }
+
     // Each slow reader takes a few bytes of its answer, and keeps its connection. Another user reads until all have theirs.
     let run = async |(front_end, readers): &mut (FrontEnd, Vec<Client>)| {
         let mut client = Client::connect(&scene, *front_end, &other).await.unwrap();
         for reader in &mut *readers {
             reader.begin_read(0, LONG).await;
         }
+
         let mut peeks = futures_util::future::maybe_done(join_all(readers.iter_mut().map(Client::peek)));
         let mut waits = Vec::new();
         eventually_async("each slow reader has an answer", async || {
@@ -228,6 +235,7 @@ async fn slow_readers_of_all_front_ends_fit_into_the_memory_limit() {
             timeout(Duration::from_secs(1), &mut peeks).await
         })
         .await;
+
         let with_record = Pin::new(&mut peeks).take_output().unwrap().iter().filter(|has| **has).count();
         let longest = waits.iter().max().unwrap();
         eprintln!(

@@ -107,6 +107,7 @@ async fn entries_are_records_and_ids_select_them_as_in_redis() {
     ] {
         assert_eq!(client.say(command).await, reply, "{command}");
     }
+
     assert_eq!(client.reply().await, None);
     assert_eq!(scene.values().await, ["a", "b", "c"]);
     scene.stop().await;
@@ -119,6 +120,7 @@ async fn a_reply_never_hides_that_entries_are_missing() {
     for value in ["a", "b", "c"] {
         scene.append(value).await;
     }
+
     scene.ask(typed::trim(scene.log, Offset(2))).await;
     assert_eq!(client.say("XRANGE orders - +").await, "2-1 value c");
     let removed = client.say("XREAD STREAMS orders 0-1").await;
@@ -140,6 +142,7 @@ async fn hostile_bytes_end_only_their_connection() {
     let nested = "*1\r\n".repeat(4_000);
     let endless_length = format!("*1\r\n${}", "1".repeat(100));
     let large_before_login = format!("*1\r\n$99999\r\n{}", "x".repeat(17_000));
+
     for bytes in [&nested, &endless_length, &large_before_login, "*99999999\r\n", "*1\r\n$-1\r\n", "PING\r\n"]
     {
         let mut hostile = Redis::connect(&scene).await;
@@ -148,6 +151,7 @@ async fn hostile_bytes_end_only_their_connection() {
         assert!(matches!(hostile.reply().await, Some(OwnedFrame::Error(_)) | None));
         assert_eq!(hostile.reply().await, None);
     }
+
     assert!(client.say("XADD two\r\n+lines * value a").await.starts_with("ERR "));
     assert_eq!(client.say("PING").await, "PONG");
     scene.stop().await;

@@ -93,6 +93,7 @@ impl Scene {
         let mut command = Command::new(named.unwrap_or_else(|| program("redis-streams")));
         command.arg(folder.path().join("data")).arg(address(&ports, FrontEnd::Redis).to_string());
         command.args(settings(&ports).map(|(key, value)| format!("{key}={value}"))).stdout(Stdio::null());
+
         let process = Process::spawn(&mut command).unwrap();
         let id = process.id();
         (Self::with_channel(Node::Process(process), ports, folder).await, id)
@@ -159,11 +160,13 @@ impl Scene {
     pub(super) async fn user(&self, name: &'static str, operations: &[Operation]) -> User {
         let read = |file: &str| std::fs::read_to_string(self.data().join("tls").join(file)).unwrap();
         let file = |text| PemFile { path: "test.pem".as_ref(), text };
-        let (ca, ca_key) = (read("ca.pem"), read("ca.key"));
+        let ca = read("ca.pem");
+        let ca_key = read("ca.key");
         let pair = Authority::load(&file(&ca), &file(&ca_key)).unwrap().issue_client(name).unwrap();
         let credentials = Credentials::parse(&file(&ca), &file(&pair.cert), &file(&pair.key)).unwrap();
         let certificate = CertificateFacts::read(&file(&pair.cert)).unwrap().id;
         let user = User { name, credentials, certificate };
+
         self.set_password(&user, PASSWORD).await;
         for principal in [Principal::User(name.to_owned()), Principal::Client(name.to_owned())] {
             let channel = format!("channel:{CHANNEL}").parse().unwrap();

@@ -95,6 +95,7 @@ async fn settings_are_stored_and_returned_by_every_node() {
         ],
     )
     .await;
+
     let codes: Vec<_> = created.iter().map(|topic| topic.error_code).collect();
     assert_eq!(codes, [ErrorCode::NONE, ErrorCode::NONE, ErrorCode::INVALID_CONFIG]);
     assert!(created[2].error_message.as_ref().unwrap().contains("min.insync.replicas"));
@@ -110,6 +111,7 @@ async fn settings_are_stored_and_returned_by_every_node() {
         let own = own_settings(addresses[(place + 1) % 3], TOPIC).await;
         assert!(own.contains(&("retention.ms".to_owned(), value)), "{own:?}");
     }
+
     assert_eq!(alter(addresses[0], "cleanup.policy", 2, "delete").await.error_code, ErrorCode::NONE);
     let refused = alter(addresses[0], "remote.log.copy.disable", 0, "true").await;
     assert_eq!(refused.error_code, ErrorCode::INVALID_CONFIG);
@@ -123,6 +125,7 @@ async fn settings_are_stored_and_returned_by_every_node() {
         AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: TOPIC.to_owned(), configs };
     let request = AlterConfigsRequest { resources: vec![resource], validate_only: false };
     let replaced = ask!(client, 2, AlterConfigs, request);
+
     assert_eq!(replaced.responses[0].error_code, ErrorCode::NONE);
     let own = own_settings(addresses[2], TOPIC).await;
     assert_eq!(own, texts(&[("retention.bytes", "1000000")]));
@@ -178,6 +181,7 @@ async fn a_topic_is_created_with_all_settings_of_kafka_and_described_with_them()
     let own = described.iter().filter(|config| config.config_source == 1);
     let own = own.map(|config| (config.name.as_str(), config.value.as_deref().unwrap(), config.config_type));
     assert_eq!(own.collect::<Vec<_>>(), KAFKA_DEFAULTS);
+
     let marked = described
         .iter()
         .filter(|config| config.documentation.as_ref().unwrap().starts_with("Stored without effect"));
@@ -204,6 +208,7 @@ async fn any_name_can_be_reset_together_with_a_change() {
     let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
     let mut client = Client::connect(addresses[0]).await;
     let changed = ask!(client, 1, IncrementalAlterConfigs, request).responses.remove(0);
+
     assert_eq!(changed.error_code, ErrorCode::NONE, "{changed:?}");
     assert_eq!(own_settings(addresses[0], TOPIC).await, texts(&[("retention.ms", "2592000000")]));
     assert_eq!(alter(addresses[0], "of.a.newer.kafka", 0, "1").await.error_code, ErrorCode::INVALID_CONFIG);
@@ -232,6 +237,7 @@ async fn records_follow_the_settings_of_their_topic() {
     let (_cluster, addresses) = start().await;
     let configs = [("cleanup.policy", "compact"), ("message.timestamp.type", "LogAppendTime")];
     assert_eq!(create(&addresses, vec![topic(TOPIC, 1, &configs)]).await[0].error_code, ErrorCode::NONE);
+
     let leader = leaders(addresses[0], TOPIC).await[0];
     let mut client = Client::connect(leader).await;
     let response = produced(client.ask(9, Request::Produce(produce(0, numbered(0..2), -1))).await);
@@ -246,6 +252,7 @@ async fn records_follow_the_settings_of_their_topic() {
         (response.error_code == ErrorCode::NONE).then_some(response)
     })
     .await;
+
     // The records said that they were of the years 1970.
     assert!(response.log_append_time_ms > 1_700_000_000_000, "{response:?}");
     let partition = ListOffsetsPartition { timestamp: -3, ..Default::default() };
@@ -271,6 +278,7 @@ async fn partitions_are_added_and_usable_at_once() {
         let request = CreatePartitionsRequest { topics, ..Default::default() };
         ask!(client, 3, CreatePartitions, request).results.remove(0).error_code
     };
+
     assert_eq!(grow("nowhere", 9, None).await, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(grow(TOPIC, 2, None).await, ErrorCode::INVALID_PARTITIONS);
     assert_eq!(grow(TOPIC, 3, Some(&[0, 1])).await, ErrorCode::INVALID_REPLICA_ASSIGNMENT);
@@ -292,6 +300,7 @@ async fn partitions_are_added_and_usable_at_once() {
             assert_eq!(response.error_code, ErrorCode::NONE, "{partition}");
         }
     }
+
     let response = produced(producer.ask(9, Request::Produce(produce(0, numbered(5..6), -1))).await);
     assert_eq!(response.base_offset, 5);
 }
@@ -303,11 +312,13 @@ async fn nodes_name_the_leaders_of_partitions_that_they_do_not_have() {
     let (_cluster, addresses) = start_with(3, Tuning::Steady, &["--kafka-replicas-min", "1"]).await;
     let single = CreatableTopic { replication_factor: 1, ..topic(TOPIC, 3, &[]) };
     assert_eq!(create(&addresses, vec![single]).await[0].error_code, ErrorCode::NONE);
+
     let expected = leaders(addresses[0], TOPIC).await;
     assert_eq!(expected.iter().collect::<std::collections::BTreeSet<_>>().len(), 3, "{expected:?}");
     for from in &addresses {
         assert_eq!(leaders(*from, TOPIC).await, expected);
     }
+
     for (partition, leader) in (0..).zip(expected) {
         eventually_async("the first leader of a new partition", || async {
             let mut client = Client::connect(leader).await;
@@ -326,6 +337,7 @@ async fn records_before_an_offset_are_deleted() {
     for range in [0..10, 10..20] {
         client.ask(9, Request::Produce(produce(0, numbered(range), -1))).await;
     }
+
     let partition = DescribableLogDirTopic { topic: TOPIC.to_owned(), partitions: vec![0] };
     let request = DescribeLogDirsRequest { topics: Some(vec![partition]) };
     let found = ask!(client, 4, DescribeLogDirs, request).results.remove(0);
@@ -395,6 +407,7 @@ async fn topics_are_deleted_together() {
     assert_eq!(missing.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(deleted.len(), 50);
     assert!(deleted.iter().all(|topic| topic.error_code == ErrorCode::NONE), "{deleted:?}");
+
     let entries = committed(&cluster, u64::try_from(node).unwrap()).await - before;
     assert!(entries < 50, "{entries} entries for 50 topics");
 }
@@ -406,6 +419,7 @@ async fn any_node_creates_topics_and_reports_the_result_of_each() {
     let (_cluster, addresses) = start().await;
     let settings = [("retention.ms", "60000")];
     assert_eq!(create(&addresses, vec![topic("first", 1, &settings)]).await[0].error_code, ErrorCode::NONE);
+
     let other = addresses[(controller(&addresses).await + 1) % addresses.len()];
     let mut client = Client::connect(other).await;
     let topics = vec![topic("new", 2, &settings), topic("first", 1, &settings)];
@@ -427,14 +441,17 @@ async fn a_deletion_waits_for_an_election() {
     for node in [controller, other] {
         cluster.nodes.remove(&u64::try_from(node).unwrap()).unwrap().kill().await;
     }
+
     let mut client = Client::connect(addresses[last]).await;
     let topics = vec![DeleteTopicState { name: Some(TOPIC.to_owned()), ..Default::default() }];
     client.send(6, &Request::DeleteTopics(DeleteTopicsRequest { topics, ..Default::default() })).await;
+
     // Meanwhile the creation of a topic fails, because one node of three elects no leader.
     let mut creator = Client::connect(addresses[last]).await;
     let created = ask!(creator, 9, Metadata, metadata_of("new")).topics.remove(0);
     assert_eq!(created.error_code, ErrorCode::LEADER_NOT_AVAILABLE);
     cluster.start_node(u64::try_from(other).unwrap(), &[]).await;
+
     let Some((_, Response::DeleteTopics(deleted))) = client.receive(ApiKey::DeleteTopics, 6).await else {
         panic!("another answer")
     };

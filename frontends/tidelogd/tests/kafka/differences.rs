@@ -77,6 +77,7 @@ async fn a_request_that_changes_something_twice_changes_nothing() {
         configs: configs.into(),
     };
     let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+
     assert_eq!(
         ask!(client, 1, IncrementalAlterConfigs, request).responses[0].error_code,
         ErrorCode::INVALID_REQUEST
@@ -182,6 +183,7 @@ async fn only_a_client_that_may_see_the_assigned_topics_gets_the_description_of_
         [("channel:*", Operation::Create), ("channel:*", Operation::Read), ("group:*", Operation::Read)];
     let (cluster, addresses) = start_with_rules(&rules).await;
     create(&addresses, vec![topic(TOPIC, 1, &[])]).await;
+
     let mut client = Client::connect(addresses[0]).await;
     let join = ConsumerGroupHeartbeatRequest {
         group_id: GROUP.to_owned(),
@@ -191,6 +193,7 @@ async fn only_a_client_that_may_see_the_assigned_topics_gets_the_description_of_
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
+
     eventually_async("an assignment", async || {
         let assignment = ask!(client, 1, ConsumerGroupHeartbeat, join.clone()).assignment;
         assignment.is_some_and(|assignment| !assignment.topic_partitions.is_empty())

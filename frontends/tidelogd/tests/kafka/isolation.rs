@@ -31,9 +31,11 @@ async fn until_brokers(address: SocketAddr, expected: &[i32]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_closes_and_refuses_connections_and_never_shortens_its_answers() {
     let (cluster, addresses) = start_for_failovers().await;
-    let (mut idle, mut asking) = (Client::connect(addresses[0]).await, Client::connect(addresses[0]).await);
+    let mut idle = Client::connect(addresses[0]).await;
+    let mut asking = Client::connect(addresses[0]).await;
     let signal_others = |signal| [1, 2].map(|node| cluster.nodes[&node].signal(signal));
     signal_others(Signal::STOP);
+
     // The others may have created this topic.
     let request = || MetadataRequest { allow_auto_topic_creation: false, ..metadata_of("new") };
     let mut codes = Vec::new();
@@ -44,6 +46,7 @@ async fn a_node_that_is_cut_off_closes_and_refuses_connections_and_never_shorten
         false
     })
     .await;
+
     // The first request may have been faster than the signals.
     assert!(codes.iter().skip(1).all(|code| *code == ErrorCode::LEADER_NOT_AVAILABLE), "{codes:?}");
     assert!(idle.receive(ApiKey::Metadata, 9).await.is_none());
@@ -107,15 +110,18 @@ async fn check_that_an_end_needs_a_quorum(
         (named(response) == (ErrorCode::NONE, end)).then_some((leader, client, asked))
     })
     .await;
+
     for node in (0..3).filter(|node| cluster.kafka(*node) != leader) {
         cluster.nodes[&node].signal(Signal::STOP);
     }
+
     client.send(version, &asked).await;
     // On a slow machine, the node may be cut off before it answers. Then it closes the connection.
     if let Some((_, response)) = client.receive(asked.api(), version).await {
         let (error_code, end) = named(response);
         assert!(error_code != ErrorCode::NONE && end == -1, "{error_code:?} with the end {end}");
     }
+
     cluster.nodes.values().for_each(|node| node.signal(Signal::CONT));
     // So the node has not crashed.
     until_brokers(leader, &[0, 1, 2]).await;

@@ -30,6 +30,7 @@ async fn an_election_brings_the_preferred_leader_back_and_is_never_unclean() {
     create(&addresses, vec![topic(TOPIC, 1, &[])]).await;
     let is_preferred = async |from| (elect(from, 0, 0).await == ErrorCode::ELECTION_NOT_NEEDED).then_some(());
     eventually_async("the preferred leader", || is_preferred(addresses[0])).await;
+
     let partition = eventually_async("a node that knows that it leads", || async {
         let leader = leaders(addresses[0], TOPIC).await[0];
         let node = (0..3).find(|node| cluster.kafka(*node) == leader)?;
@@ -37,8 +38,12 @@ async fn an_election_brings_the_preferred_leader_back_and_is_never_unclean() {
         (found.leader == Some(NodeId(node))).then_some(found)
     })
     .await;
-    let (group, preferred) = (partition.group, partition.leader.unwrap().get());
-    let (to, third) = (NodeId((preferred + 1) % 3), cluster.kafka((preferred + 2) % 3));
+
+    let group = partition.group;
+    let preferred = partition.leader.unwrap().get();
+    let to = NodeId((preferred + 1) % 3);
+    let third = cluster.kafka((preferred + 2) % 3);
+
     // The cluster may move the leader back by itself, before the election.
     eventually_async("an election that moves the leader", || async {
         let transfer = protocol::Request::TransferLeader { group, to };
@@ -47,6 +52,7 @@ async fn an_election_brings_the_preferred_leader_back_and_is_never_unclean() {
         (elect(third, 0, 0).await == ErrorCode::NONE).then_some(())
     })
     .await;
+
     let found = cluster.client(preferred).await.metadata().await;
     assert_eq!(found.channels[0].partitions[0].leader, Some(NodeId(preferred)));
     assert_eq!(elect(third, 0, 1).await, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -68,18 +74,21 @@ async fn each_node_takes_changes_and_describes_the_quorum_and_its_own_settings()
             operation: 3,
             permission_type: 3,
         };
+
         eventually_async("a new rule", || async {
             let request = CreateAclsRequest { creations: vec![creation.clone()] };
             let found = ask!(Client::connect(*address).await, 3, CreateAcls, request);
             (found.results[0].error_code == ErrorCode::NONE).then_some(())
         })
         .await;
+
         // The leader publishes its status a moment after it has answered.
         let has_grown =
             || async { quorum(*address).await.filter(|(found, _)| found.high_watermark > committed) };
         let (found, nodes) = eventually_async("a quorum with the new rule", has_grown).await;
         let voters: Vec<_> = found.current_voters.iter().map(|voter| voter.replica_id).collect();
         assert_eq!((voters, nodes.len()), (vec![0, 1, 2], 3));
+
         let complete =
             found.current_voters.iter().filter(|voter| voter.log_end_offset >= found.high_watermark);
         assert!(complete.count() >= 2, "{found:?}");
@@ -89,6 +98,7 @@ async fn each_node_takes_changes_and_describes_the_quorum_and_its_own_settings()
         let listed = ask!(client, 1, ListConfigResources, request).config_resources;
         let names: Vec<_> = listed.iter().map(|resource| resource.resource_name.as_str()).collect();
         assert_eq!(names, [TOPIC, "0", "1", "2"]);
+
         let resource = DescribeConfigsResource {
             resource_type: 4,
             resource_name: node.to_string(),
@@ -144,6 +154,7 @@ async fn a_reassignment_changes_the_number_of_replicas_but_never_below_the_minim
         replicas: Some(1),
         segment_bytes: None,
     };
+
     eventually_async("a topic with one replica", async || {
         let request = protocol::Request::CreateChannels {
             channels: vec![new.clone()],
@@ -154,8 +165,10 @@ async fn a_reassignment_changes_the_number_of_replicas_but_never_below_the_minim
         client.metadata().await.channels.iter().any(|channel| channel.state == protocol::ChannelState::Active)
     })
     .await;
+
     let before = reassigned(from).await;
-    let [first, second] = [before[0][0], before[1][0]];
+    let first = before[0][0];
+    let second = before[1][0];
     let [first_two, second_two] = [first, second].map(|node| [node, (node + 1) % 3]);
     let both = [(0, Some(&first_two[..])), (1, Some(&second_two[..]))];
 
@@ -163,6 +176,7 @@ async fn a_reassignment_changes_the_number_of_replicas_but_never_below_the_minim
     for replicas in [&first_two[1..], &[], &[first, first], &[first, 7], &first_two] {
         assert_eq!(reassign(from, true, &[(0, Some(replicas))]).await, [REFUSED], "{replicas:?}");
     }
+
     assert_eq!(reassign(from, true, &[both[0], (1, Some(&[second]))]).await, [REFUSED, OK]);
     assert_eq!(reassign(from, false, &both).await, [ErrorCode::INVALID_REPLICATION_FACTOR; 2]);
     assert_eq!(

@@ -8,7 +8,8 @@ use super::*;
 /// A batch with one value of so many bytes.
 fn batch_with(value_bytes: usize) -> Bytes {
     let limits = BuilderLimits { batch_bytes_max: BATCH_BYTES_CAP, ..BuilderLimits::default() };
-    let (mut builder, value) = (BatchBuilder::new(Codec::None, limits), vec![7_u8; value_bytes]);
+    let mut builder = BatchBuilder::new(Codec::None, limits);
+    let value = vec![7_u8; value_bytes];
     assert_eq!(builder.push(TimestampMs(1), None, Some(value.as_slice()), &[]).unwrap(), Pushed::Taken);
     builder.build(None).unwrap().into_bytes()
 }
@@ -28,12 +29,14 @@ async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_larges
     let overhead = batch_with(BATCH_BYTES_CAP / 2).len() - BATCH_BYTES_CAP / 2;
     let batch = batch_with(BATCH_BYTES_CAP - overhead);
     assert_eq!(batch.len(), BATCH_BYTES_CAP);
+
     let leader = || async { Client::connect(leaders(addresses[0], TOPIC).await[0]).await };
     eventually_async("an acknowledgement", || async {
         let response = leader().await.ask(9, Request::Produce(produce(0, batch.clone(), -1))).await;
         (produced(response).error_code == ErrorCode::NONE).then_some(())
     })
     .await;
+
     // Regression: three clients that did not read this batch kept the memory of all consumers until they timed out.
     let mut deaf = Vec::new();
     for _ in 0..3 {
@@ -45,12 +48,14 @@ async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_larges
         });
         deaf.push(begun.await);
     }
+
     let fetched = eventually_async("the batch", || async {
         let mut client = leader().await;
         let mut found = ask!(client, 4, Fetch, fetch(&[(0, 0, 1 << 20)], 1, 0));
         records(found.responses.remove(0).partitions.remove(0).records.joined()).pop()
     })
     .await;
+
     assert_eq!((fetched.0, fetched.1.len()), (0, BATCH_BYTES_CAP - overhead));
     assert!(cluster.nodes.values().all(|node| !node.logged().contains("read no byte of an answer")));
     drop(deaf);

@@ -148,17 +148,20 @@ async fn records_come_back_as_they_were_sent() {
     for (place, address) in addresses.iter().enumerate() {
         assert_eq!(leaders(*address, &format!("topic-{place}")).await.len(), 4, "created by any node");
     }
+
     let leaders = leaders(addresses[0], TOPIC).await;
     // Some node leads two partitions, because there are four of them and three nodes.
     let pairs = (0..4).flat_map(|busy| (0..busy).map(move |idle| (idle, busy)));
     let (idle, busy) = pairs.into_iter().find(|(idle, busy)| leaders[*idle] == leaders[*busy]).unwrap();
     let leader = leaders[busy];
-    let (idle, busy) = (i32::try_from(idle).unwrap(), i32::try_from(busy).unwrap());
+    let idle = i32::try_from(idle).unwrap();
+    let busy = i32::try_from(busy).unwrap();
 
     let mut producer = Client::connect(leader).await;
     for number in 0..20 {
         producer.send(7, &Request::Produce(produce(busy, numbered(number..number + 1), 1))).await;
     }
+
     for number in 0..20 {
         let (correlation, response) = producer.receive(ApiKey::Produce, 7).await.unwrap();
         let response = produced(response);
@@ -204,6 +207,7 @@ async fn every_replica_knows_the_ends_of_a_partition() {
                 assert_eq!(found.error_code, ErrorCode::NONE);
                 found.offset
             };
+
             let end = i64::from(number) + 1;
             assert_eq!(
                 (offset(-2).await, offset(-1).await, offset(i64::from(number)).await),
@@ -225,12 +229,14 @@ async fn a_fetch_with_small_limits_advances_in_every_partition() {
     let mut client = Client::connect(leader).await;
     let own: Vec<i32> =
         (0..4).filter(|partition| all[usize::try_from(*partition).unwrap()] == leader).collect();
+
     for partition in &own {
         for _ in 0..3 {
             let response = client.ask(9, Request::Produce(produce(*partition, numbered(0..100), -1))).await;
             assert_eq!(produced(response).error_code, ErrorCode::NONE);
         }
     }
+
     let mut next = vec![0_i64; own.len()];
     for _ in 0..3 * own.len() {
         let asked: Vec<_> = own.iter().zip(&next).map(|(partition, from)| (*partition, *from, 1)).collect();
@@ -243,6 +249,7 @@ async fn a_fetch_with_small_limits_advances_in_every_partition() {
             *next += i64::try_from(read).unwrap();
         }
     }
+
     assert_eq!(next, vec![300; own.len()], "all partitions were read");
     drop(cluster);
 }
@@ -256,6 +263,7 @@ async fn offsets_are_exact_to_the_record() {
         let response = client.ask(9, Request::Produce(produce(0, numbered(range), -1))).await;
         assert_eq!(produced(response).error_code, ErrorCode::NONE);
     }
+
     // The time of each record is its number.
     for (timestamp, expected) in
         [(-1, (20, -1)), (-2, (0, -1)), (-3, (19, 19)), (-5, (-1, -1)), (13, (13, 13)), (99, (-1, -1))]
@@ -268,6 +276,7 @@ async fn offsets_are_exact_to_the_record() {
         assert_eq!(found.error_code, ErrorCode::NONE);
         assert_eq!((found.offset, found.timestamp), expected, "{timestamp}");
     }
+
     let found = ask!(client, 9, Metadata, metadata_of(TOPIC));
     let leader_epoch = found.topics[0].partitions[0].leader_epoch;
     let partition = OffsetForLeaderPartition { leader_epoch, ..Default::default() };
@@ -290,12 +299,16 @@ async fn topics_are_created_described_and_deleted() {
         replication_factor: replicas,
         ..Default::default()
     };
+
     let topics =
         vec![topic("a", 2, 3), topic("b/c", 1, 1), topic("d", 0, -1), topic("e", -1, 4), topic("f", -1, 2)];
     let created = ask!(client, 7, CreateTopics, CreateTopicsRequest { topics, ..Default::default() });
     let codes: Vec<_> = created.topics.iter().map(|topic| topic.error_code).collect();
-    let (none, name) = (ErrorCode::NONE, ErrorCode::INVALID_TOPIC_EXCEPTION);
-    let (partitions, replicas) = (ErrorCode::INVALID_PARTITIONS, ErrorCode::INVALID_REPLICATION_FACTOR);
+    let none = ErrorCode::NONE;
+    let name = ErrorCode::INVALID_TOPIC_EXCEPTION;
+    let partitions = ErrorCode::INVALID_PARTITIONS;
+    let replicas = ErrorCode::INVALID_REPLICATION_FACTOR;
+
     assert_eq!(codes, [none, name, partitions, replicas, none]);
     assert_eq!((created.topics[4].num_partitions, created.topics[4].replication_factor), (4, 3));
     for address in &addresses {
@@ -317,6 +330,7 @@ async fn topics_are_created_described_and_deleted() {
     let request = DeleteTopicsRequest { topics: vec![by_id, by_name], ..Default::default() };
     let deleted = ask!(client, 6, DeleteTopics, request.clone());
     assert!(deleted.responses.iter().all(|topic| topic.error_code == none), "{deleted:?}");
+
     let again = ask!(client, 6, DeleteTopics, request);
     let codes: Vec<_> = again.responses.iter().map(|topic| topic.error_code).collect();
     assert_eq!(codes, [ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
@@ -344,13 +358,16 @@ async fn hostile_bytes_close_their_connection_only() {
         read.expect("the node closes the connection").unwrap_or_default();
         assert!(answer.is_empty(), "{bytes:?}");
     }
+
     let oversized = Bytes::from(vec![0; 2 << 20]);
     let response = good.ask(9, Request::Produce(produce(0, oversized, -1))).await;
     assert_ne!(produced(response).error_code, ErrorCode::NONE);
+
     let mut damaged = BytesMut::from(&numbered(0..3)[..]);
     *damaged.last_mut().unwrap() ^= 1;
     let response = good.ask(9, Request::Produce(produce(0, damaged.freeze(), -1))).await;
     assert_eq!(produced(response).error_code, ErrorCode::CORRUPT_MESSAGE);
+
     let response = good.ask(9, Request::Produce(produce(0, numbered(0..3), 2))).await;
     assert_eq!(produced(response).error_code, ErrorCode::INVALID_REQUIRED_ACKS);
     let response = good.ask(9, Request::Produce(produce(0, numbered(0..3), -1))).await;
@@ -371,6 +388,7 @@ async fn an_idempotent_producer_survives_the_death_of_the_leader() {
     let mut client = Client::connect(leader).await;
     let id = ask!(client, 4, InitProducerId, InitProducerIdRequest::default());
     assert_eq!((id.error_code, id.producer_epoch), (ErrorCode::NONE, 0));
+
     let batch = |number: u32| {
         let first_sequence = i32::try_from(number).unwrap();
         let stamp = ProducerStamp { id: ProducerId(id.producer_id), epoch: 0, first_sequence };
@@ -380,6 +398,7 @@ async fn an_idempotent_producer_survives_the_death_of_the_leader() {
         let response = client.ask(9, Request::Produce(produce(0, batch(number), -1))).await;
         assert_eq!(produced(response).error_code, ErrorCode::NONE);
     }
+
     let dead = addresses.iter().position(|address| *address == leader).unwrap();
     cluster.nodes.remove(&u64::try_from(dead).unwrap()).unwrap().kill().await;
     let next = eventually_async("the next leader", || async {
@@ -387,6 +406,7 @@ async fn an_idempotent_producer_survives_the_death_of_the_leader() {
         (found != leader).then_some(found)
     })
     .await;
+
     // The last batch is a retry, because its answer could have got lost.
     for number in 4..8 {
         let base = eventually_async("an answer", || async {

@@ -33,6 +33,7 @@ impl Producer {
             *batch.last_mut().unwrap() ^= u8::from(damaged == Some(number));
             self.client.send(9, &Request::Produce(produce(0, batch.into(), -1))).await;
         }
+
         let mut codes = Vec::new();
         for _ in sequences {
             codes.push(produced(self.client.receive(ApiKey::Produce, 9).await.unwrap().1).error_code);
@@ -66,10 +67,12 @@ async fn a_refused_batch_is_never_overtaken() {
     let leader = created(addresses[0]).await;
     let mut producer = Producer::start(leader).await;
     assert_eq!(producer.send(&[0, 1, 2], Some(0)).await, [CORRUPT, RETRY, RETRY]);
+
     // Neither another connection nor persistence helps a new producer.
     producer.client = Client::connect(leader).await;
     assert_eq!(producer.send(&[1, 1, 1], None).await, [RETRY, GAP, GAP]);
     assert_eq!(producer.send(&[0, 1, 2], None).await, [STORED; 3]);
+
     // The gap behind a refused batch is no reason to number batches anew.
     assert_eq!(producer.send(&[3, 4], Some(3)).await, [CORRUPT, RETRY]);
     assert_eq!(producer.send(&[3, 4, 6], None).await, [STORED, STORED, GAP]);
@@ -82,12 +85,14 @@ async fn a_producer_resumes_with_its_oldest_batch_in_a_topic_that_was_created_ag
     let (_cluster, addresses) = start().await;
     let mut producer = Producer::start(created(addresses[0]).await).await;
     assert_eq!(producer.send(&[0, 1], None).await, [STORED; 2]);
+
     let topics = vec![DeleteTopicState { name: Some(TOPIC.to_owned()), ..Default::default() }];
     for address in &addresses {
         // Each node has applied the deletion when it answers.
         let request = DeleteTopicsRequest { topics: topics.clone(), ..Default::default() };
         ask!(Client::connect(*address).await, 6, DeleteTopics, request);
     }
+
     producer.client = Client::connect(created(addresses[0]).await).await;
     for _ in 0..2 {
         assert_eq!(producer.send(&[2, 3, 4], Some(2)).await, [CORRUPT, RETRY, RETRY]);
@@ -105,6 +110,7 @@ async fn a_producer_of_another_cluster_is_not_mistaken_for_a_new_one() {
     let mut old = Producer::start(created(addresses[0]).await).await;
     assert_eq!(old.send(&[0], None).await, [STORED]);
     drop(old_cluster);
+
     let (_cluster, addresses) = start().await;
     let leader = created(addresses[0]).await;
     assert_eq!(Producer::start(leader).await.send(&[0, 1], None).await, [STORED; 2]);
@@ -124,6 +130,7 @@ async fn a_refusal_counts_although_the_log_was_not_found() {
         assert_eq!(same.send(&[1], None).await, [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
         refused.push((*address, same));
     }
+
     let leader = created(addresses[0]).await;
     producer = refused.into_iter().find(|(address, _)| *address == leader).unwrap().1;
     // Only a connection that remembers the refusal knows that this is the oldest batch.

@@ -14,6 +14,7 @@ pub(super) async fn set_rates(address: SocketAddr, rate: Option<f64>) {
     });
     let entries = vec![QuotaAlteration { entity, ops: ops.into() }];
     let request = AlterClientQuotasRequest { entries, validate_only: false };
+
     eventually_async("a change of the quota", || async {
         let mut client = Client::connect(address).await;
         let changed = ask!(client, 1, AlterClientQuotas, request.clone()).entries[0].error_code;
@@ -35,6 +36,7 @@ async fn throttled_leader(addresses: &[SocketAddr]) -> SocketAddr {
         (management::elect(addresses[0], 0, 0).await == ErrorCode::ELECTION_NOT_NEEDED).then_some(())
     })
     .await;
+
     let leader = eventually_async("a leader that takes a batch", || async {
         let leader = leaders(addresses[0], TOPIC).await[0];
         let answer = produced(Client::connect(leader).await.ask(9, Request::Produce(batch())).await);
@@ -53,6 +55,7 @@ async fn a_client_over_its_quota_gets_a_throttle_time_and_its_next_request_waits
     let mut client = Client::connect(leader).await;
     let written = ask!(client, 9, Produce, batch());
     assert_eq!(written.throttle_time_ms, 5000, "the limit, although the debt takes hours");
+
     let whole = || fetch(&[(0, 0, 1 << 20)], 1, 10_000);
     let read = ask!(client, 11, Fetch, whole());
     assert_eq!(read.throttle_time_ms, 5000);
@@ -64,6 +67,7 @@ async fn a_client_over_its_quota_gets_a_throttle_time_and_its_next_request_waits
     waiting.send(9, &Request::Produce(batch())).await;
     ask!(client, 9, Metadata, metadata_of(TOPIC));
     set_rates(leader, None).await;
+
     let (_, answer) = waiting.receive(ApiKey::Produce, 9).await.unwrap();
     let Response::Produce(answer) = answer else { panic!("{answer:?}") };
     assert_eq!(answer.throttle_time_ms, 0, "the batch was read only after the removal of the quota");
@@ -105,13 +109,15 @@ async fn the_waiting_request_of_a_closed_socket_is_appended_unless_its_client_ha
         Request::Produce(ProduceRequest { timeout_ms: 1000, ..produce(0, numbered(values), acks) })
     };
 
-    let (mut impatient, mut shipper) = (Client::connect(leader).await, Client::connect(leader).await);
+    let mut impatient = Client::connect(leader).await;
+    let mut shipper = Client::connect(leader).await;
     impatient.send(9, &request(0..1, 1)).await;
     client.send(9, &request(0..1, 1)).await;
     for number in 1..5 {
         shipper.send(9, &request(number * 100..number * 100 + 100, 0)).await;
         shipper.send(9, &Request::Metadata(metadata_of(TOPIC))).await;
     }
+
     assert!(
         tokio::time::timeout(Duration::from_secs(2), impatient.receive(ApiKey::Produce, 9)).await.is_err()
     );
@@ -166,6 +172,7 @@ async fn held_requests_without_acknowledgement_reach_the_leader_and_survive_a_st
     for number in 0..5 {
         shipper.send(9, &shipment(number)).await;
     }
+
     assert!(shipper.receive(ApiKey::Produce, 9).await.is_none(), "the client must look for the leader");
     drop(shipper);
     assert!(cluster.nodes.get_mut(&follower).unwrap().terminate().await.success());
@@ -186,6 +193,7 @@ async fn a_failed_batch_without_acknowledgement_does_not_drop_the_held_requests_
     for request in [invalid(), invalid(), shipment(0), shipment(1), shipment(2)] {
         shipper.send(9, &request).await;
     }
+
     assert!(shipper.receive(ApiKey::Produce, 9).await.is_none(), "the client must learn of the failure");
     drop(shipper);
     set_rates(leader, None).await;

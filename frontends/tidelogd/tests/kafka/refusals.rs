@@ -10,6 +10,7 @@ fn compressed(codec: Codec, values: &[&[u8]]) -> Bytes {
     for value in values {
         assert_eq!(builder.push(TimestampMs(1), Some(b"key"), Some(value), &[]).unwrap(), Pushed::Taken);
     }
+
     let batch = builder.build(None).unwrap();
     assert_eq!(batch.codec(), codec, "the values do not compress");
     batch.into_bytes()
@@ -17,7 +18,8 @@ fn compressed(codec: Codec, values: &[&[u8]]) -> Bytes {
 
 /// The records of `batch` with a header that says something else, and with a correct checksum.
 fn mislabelled(batch: &Bytes, codec: Codec, record_count: i32) -> Bytes {
-    let (attributes, last_offset_delta) = (codec.number(), record_count - 1);
+    let attributes = codec.number();
+    let last_offset_delta = record_count - 1;
     let old = BatchHeader::parse(batch).unwrap();
     let header = BatchHeader { attributes, record_count, last_offset_delta, ..old };
     let mut bytes = [&header.encode()[..], &batch[HEADER_BYTES..]].concat();
@@ -42,9 +44,11 @@ async fn unreadable_records_are_refused_and_the_others_keep_their_order() {
         // The second one is verified much sooner than the first one.
         sent.extend([compressed(codec, &[&slow]), numbered(0..1)].map(|batch| (batch, ErrorCode::NONE)));
     }
+
     for (batch, _) in &sent {
         client.send(9, &Request::Produce(produce(0, batch.clone(), -1))).await;
     }
+
     let mut offsets = Vec::new();
     for (number, (_, expected)) in sent.iter().enumerate() {
         let response = produced(client.receive(ApiKey::Produce, 9).await.unwrap().1);
@@ -63,6 +67,7 @@ async fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
     let mut client = Client::connect(leader).await;
     let request = produce(0, compressed(Codec::None, &[b"a", b"b", b"c"]), -1);
     assert_eq!(produced(client.ask(9, Request::Produce(request)).await).error_code, ErrorCode::NONE);
+
     let other = *addresses.iter().find(|address| **address != leader).unwrap();
     for (policy, to, expected) in [
         ("compact", -1, (-1, ErrorCode::POLICY_VIOLATION)),
@@ -84,12 +89,14 @@ async fn the_epoch_of_a_fetch_decides_whether_it_needs_a_session() {
     let (_cluster, addresses) = start_alone().await;
     let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
     client.ask(9, Request::Produce(produce(0, numbered(0..1), -1))).await;
+
     let mut in_session = async |session_id, session_epoch| {
         let request = FetchRequest { session_id, session_epoch, ..fetch(&[(0, 0, 1 << 20)], 1, 0) };
         let found = ask!(client, 10, Fetch, request);
         let read = found.responses.first().map(|topic| records(topic.partitions[0].records.clone().joined()));
         (found.error_code, found.session_id > 0, read.map(|read| read.len()))
     };
+
     for id in [-1, 0, 500] {
         assert_eq!(in_session(id, -1).await, (ErrorCode::NONE, false, Some(1)));
         assert_eq!(in_session(id, 0).await, (ErrorCode::NONE, true, Some(1)));
@@ -111,11 +118,13 @@ async fn the_internal_topics_of_kafka_are_never_created() {
             assert_eq!(ask!(client, 9, Metadata, request).topics[0].error_code, expected, "{name}");
         }
     }
+
     // Other programs keep their state in topics with such a beginning.
     let created = create(&addresses, vec![topic("__consumer_offsets", 1, &[]), topic("__own", 1, &[])]).await;
     assert_eq!(created[0].error_code, ErrorCode::INVALID_TOPIC_EXCEPTION);
     assert!(created[0].error_message.as_ref().unwrap().starts_with("E2160"));
     leaders(addresses[0], "__own").await;
+
     // A consumer with a pattern asks so, and must see no error.
     let all = ask!(client, 9, Metadata, MetadataRequest { topics: None, ..Default::default() }).topics;
     let all: Vec<_> = all.iter().map(|topic| (topic.name.as_deref(), topic.error_code)).collect();
@@ -140,11 +149,13 @@ async fn unfinished_requests_are_closed_when_others_need_their_memory() {
             }
         });
     }
+
     let mut client = Client::connect(leader).await;
     for batch in [numbered(0..1), compressed(Codec::None, &[&vec![7; 500_000]])] {
         let response = client.ask(9, Request::Produce(produce(0, batch, -1))).await;
         assert_eq!(produced(response).error_code, ErrorCode::NONE);
     }
+
     // Without a waiting request, a holder would have 30 s.
     let closed = tokio::time::timeout(Duration::from_secs(25), trickling.join_next()).await;
     closed.expect("the node closes a holder").unwrap().unwrap();
@@ -175,7 +186,8 @@ async fn a_small_request_cannot_cause_a_huge_answer() {
 async fn batches_that_are_refused_without_verification_leave_the_others_in_place() {
     let (_cluster, addresses) = start_alone().await;
     let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
-    let (good, junk) = (compressed(Codec::Zstd, &[&[1; 500]]), Bytes::from_static(b"junk"));
+    let good = compressed(Codec::Zstd, &[&[1; 500]]);
+    let junk = Bytes::from_static(b"junk");
     let mut request = produce(99, junk.clone(), -1);
     request.topic_data.extend([good, junk].into_iter().flat_map(|batch| produce(0, batch, -1).topic_data));
     let topics = ask!(client, 9, Produce, request).responses;

@@ -23,16 +23,21 @@ impl Consumer {
             partitions.iter().map(|(partition, from)| (*partition, *from, 1 << 20)).collect();
         let forgotten =
             ForgottenTopic { topic: TOPIC.to_owned(), partitions: forget.to_vec(), ..Default::default() };
-        let (session_id, session_epoch, forgotten_topics_data) = (self.id, self.epoch, vec![forgotten]);
+        let session_id = self.id;
+        let session_epoch = self.epoch;
+        let forgotten_topics_data = vec![forgotten];
         let request = FetchRequest {
             session_id,
             session_epoch,
             forgotten_topics_data,
             ..fetch(&partitions, 1, wait_ms)
         };
+
         let found = ask!(self.client, 12, Fetch, request);
         assert_eq!(found.error_code, ErrorCode::NONE);
-        (self.id, self.epoch) = (found.session_id, self.epoch + 1);
+        self.id = found.session_id;
+        self.epoch = self.epoch + 1;
+
         let partitions = found.responses.into_iter().flat_map(|topic| topic.partitions);
         partitions
             .map(|data| (data.partition_index, data.error_code, records(data.records.joined()).len()))
@@ -48,6 +53,7 @@ async fn create_topic(node: SocketAddr, num_partitions: i32) -> Vec<SocketAddr> 
         replication_factor: 1,
         ..Default::default()
     };
+
     let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
     let mut admin = Client::connect(node).await;
     assert_eq!(ask!(admin, 5, CreateTopics, request).topics[0].error_code, GOOD);
@@ -76,6 +82,7 @@ async fn a_session_names_only_the_partitions_that_have_changed() {
     assert_eq!(consumer.fetch(&[(one, 0), (two, 0)], &[], 0).await, [(one, GOOD, 1), (two, GOOD, 0)]);
     assert_eq!(consumer.fetch(&[], &[], 0).await, [(one, GOOD, 1)], "the client has not moved on");
     assert_eq!(consumer.fetch(&[(one, 1)], &[], 0).await, []);
+
     let (woken, ()) = tokio::join!(consumer.fetch(&[], &[], 30_000), append(two));
     assert_eq!(woken, [(two, GOOD, 1)]);
     assert_eq!(
@@ -103,6 +110,7 @@ async fn fetch_all(
     let asked: Vec<_> = from.iter().map(|(partition, from)| (*partition, *from, 1 << 20)).collect();
     let found = ask!(client, 12, Fetch, FetchRequest { session_epoch: -1, ..fetch(&asked, 1, wait_ms) });
     assert_eq!((found.error_code, found.session_id), (GOOD, 0));
+
     let found: Vec<_> = found.responses.into_iter().flat_map(|topic| topic.partitions).collect();
     assert!(found.iter().map(|data| data.partition_index).eq(from.iter().map(|(partition, _)| *partition)));
     let found = found.into_iter().filter(|data| data.high_watermark != 0);
@@ -118,8 +126,10 @@ async fn fetch_all(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_without_a_session_gets_an_answer_for_each_of_many_partitions() {
     let (_cluster, node, led) = start_with_topic(70).await;
-    let (one, two) = (led[0], led[1]);
-    let (mut producer, mut client) = (Client::connect(node).await, Client::connect(node).await);
+    let one = led[0];
+    let two = led[1];
+    let mut producer = Client::connect(node).await;
+    let mut client = Client::connect(node).await;
     let mut append = async |partition| {
         let response = ask!(producer, 9, Produce, produce(partition, numbered(0..1), -1));
         assert_eq!(response.responses[0].partition_responses[0].error_code, GOOD);
@@ -138,6 +148,7 @@ async fn a_client_without_a_session_gets_an_answer_for_each_of_many_partitions()
     // Neither the record of a paused partition nor a resumed partition ends a wait.
     from[0].1 = 1;
     append(one).await;
+
     let without =
         |paused| from.iter().copied().filter(|(partition, _)| *partition != paused).collect::<Vec<_>>();
     let begun = Instant::now();
@@ -148,12 +159,15 @@ async fn a_client_without_a_session_gets_an_answer_for_each_of_many_partitions()
 
     from[1].1 = 2;
     fetch_all(&mut client, &from, 0).await;
-    (from[0].1, from[1].1) = (0, 9);
+    from[0].1 = 0;
+    from[1].1 = 9;
     let sought = [(two, GOOD, 1, 1), (one, ErrorCode::OFFSET_OUT_OF_RANGE, -1, 0)];
     assert_eq!(fetch_all(&mut client, &from, 30_000).await, sought);
 
-    (from[0].1, from[1].1) = (1, 2);
+    from[0].1 = 1;
+    from[1].1 = 2;
     fetch_all(&mut client, &from, 0).await;
+
     let delete = DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], ..Default::default() };
     let deleted = async { assert_eq!(ask!(producer, 4, DeleteTopics, delete).responses[0].error_code, GOOD) };
     let (ended, ()) = tokio::join!(fetch_all(&mut client, &from, 30_000), deleted);
@@ -173,6 +187,7 @@ async fn a_new_record_wakes_a_client_that_asks_for_less_than_the_first_offset() 
         assert_eq!(produced(Client::connect(leader).await.ask(9, request).await).error_code, GOOD);
     };
     append(0).await;
+
     let delete = DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], ..Default::default() };
     assert_eq!(ask!(producer, 4, DeleteTopics, delete).responses[0].error_code, GOOD);
     let leaders = create_topic(node, 70).await;
@@ -182,6 +197,7 @@ async fn a_new_record_wakes_a_client_that_asks_for_less_than_the_first_offset() 
         .map(|(partition, _)| (partition, 0))
         .collect();
     let mut client = Client::connect(leaders[0]).await;
+
     eventually_async("an empty log that begins at 1", || async {
         let found = fetch_all(&mut Client::connect(leaders[0]).await, &from, 0).await;
         (found == [(0, GOOD, 1, 0)]).then_some(())

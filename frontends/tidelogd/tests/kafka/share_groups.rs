@@ -50,6 +50,7 @@ fn locked(answer: &ShareFetchResponse) -> Vec<(i64, i16)> {
     assert_eq!(answer.error_code, ErrorCode::NONE, "{answer:?}");
     let found = &answer.responses[0].partitions[0];
     assert_eq!((found.error_code, found.acknowledge_error_code), (ErrorCode::NONE, ErrorCode::NONE));
+
     let each = |one: &AcquiredRecords| {
         (one.first_offset..=one.last_offset).zip(std::iter::repeat(one.delivery_count))
     };
@@ -62,7 +63,8 @@ fn locked(answer: &ShareFetchResponse) -> Vec<(i64, i16)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_session_counts_its_requests_on_all_connections_until_it_is_closed() {
     let scene = Scene::start().await;
-    let (mut one, mut second) = (scene.member("a").await, scene.member("a").await);
+    let mut one = scene.member("a").await;
+    let mut second = scene.member("a").await;
     assert_eq!(one.fetch(1, 0, 0, &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
     assert_eq!(one.fetch(OPEN, 0, 0, &[(0, 0, ACCEPT)]).await.error_code, ErrorCode::INVALID_REQUEST);
     assert_eq!(lock(&mut one, OPEN, 3).await, [(0, 1), (1, 1), (2, 1)]);
@@ -85,7 +87,8 @@ async fn a_share_session_counts_its_requests_on_all_connections_until_it_is_clos
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_end_with_the_connection_that_has_opened_the_session() {
     let scene = Scene::start().await;
-    let (mut opener, mut second) = (scene.member("a").await, scene.member("a").await);
+    let mut opener = scene.member("a").await;
+    let mut second = scene.member("a").await;
     let mut other = scene.member("b").await;
     assert_eq!(lock(&mut opener, OPEN, 10).await.len(), 10);
     assert_eq!(second.acknowledge(1, &[(1, 9, ACCEPT)]).await, ErrorCode::NONE);
@@ -103,10 +106,13 @@ async fn locks_end_with_the_connection_that_has_opened_the_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledgements_with_a_foreign_record_or_a_malformed_range_change_nothing() {
     let scene = Scene::start().await;
-    let (mut one, mut other) = (scene.member("a").await, scene.member("b").await);
+    let mut one = scene.member("a").await;
+    let mut other = scene.member("b").await;
     assert_eq!(lock(&mut one, OPEN, 2).await, [(0, 1), (1, 1)]);
     assert_eq!(lock(&mut other, OPEN, 1).await, [(2, 1)]);
-    let (foreign, malformed) = (ErrorCode::INVALID_RECORD_STATE, ErrorCode::INVALID_REQUEST);
+
+    let foreign = ErrorCode::INVALID_RECORD_STATE;
+    let malformed = ErrorCode::INVALID_REQUEST;
     let refused = [
         ((2, 2, ACCEPT), foreign),
         ((3, 3, ACCEPT), foreign),
@@ -119,10 +125,12 @@ async fn acknowledgements_with_a_foreign_record_or_a_malformed_range_change_noth
         ((1, 1, &[1, 1]), malformed),
         ((1, 1, &[5]), malformed),
     ];
+
     let mut epochs = 1..;
     for ((range, code), epoch) in refused.into_iter().zip(&mut epochs) {
         assert_eq!(one.acknowledge(epoch, &[(0, 0, ACCEPT), range]).await, code, "{range:?}");
     }
+
     assert_eq!(other.acknowledge(1, &[(2, 2, ACCEPT)]).await, ErrorCode::NONE);
     let in_any_order = [(2, 2, RELEASE), (0, 1, &[2, 1])];
     let again = one.fetch(epochs.start, 2, 30_000, &in_any_order).await;
@@ -147,7 +155,8 @@ async fn the_records_of_a_closed_session_come_again_as_one_batch_and_have_not_fa
 /// Regression: a group left the list with its last offsets, so Kafka's tool refused to delete it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_group_without_offsets_is_listed_and_described_until_it_is_deleted() {
-    let (scene, name) = (Scene::start().await, || "emptied".to_owned());
+    let scene = Scene::start().await;
+    let name = || "emptied".to_owned();
     let mut client = Client::connect(scene.address).await;
     let alter = || async {
         let partitions = vec![AlterShareOffsetsPartition { partition_index: 0, start_offset: 0 }];
@@ -156,6 +165,7 @@ async fn a_share_group_without_offsets_is_listed_and_described_until_it_is_delet
         let answer = ask!(Client::connect(scene.address).await, 0, AlterShareGroupOffsets, request);
         (answer.error_code == ErrorCode::NONE).then_some(())
     };
+
     eventually_async("the group has offsets", alter).await;
     // A new coordinator does not know the members for a moment.
     let delete = || async {
@@ -170,6 +180,7 @@ async fn a_share_group_without_offsets_is_listed_and_described_until_it_is_delet
     };
     let offsets = ask!(client, 0, DescribeShareGroupOffsets, request).groups.remove(0);
     assert_eq!((offsets.error_code, offsets.topics.len()), (ErrorCode::NONE, 0));
+
     for (code, state) in [(ErrorCode::NONE, Some("Empty")), (ErrorCode::GROUP_ID_NOT_FOUND, None)] {
         let listed = ask!(client, 5, ListGroups, ListGroupsRequest::default()).groups;
         assert_eq!(
@@ -194,6 +205,7 @@ async fn a_batch_with_a_malformed_or_distant_delivery_time_is_refused() {
         }
         builder.build(None).unwrap().into_bytes()
     };
+
     let [soon, distant] = [1_800_000, 7_200_000].map(|ms| (now + ms).to_string());
     for time in [None, Some(""), Some("soon"), Some("-1"), Some("1.5"), Some(&"9".repeat(19)), Some(&distant)]
     {
@@ -201,6 +213,7 @@ async fn a_batch_with_a_malformed_or_distant_delivery_time_is_refused() {
         assert_eq!(refused.error_code, ErrorCode::INVALID_RECORD, "{time:?}");
         assert!(refused.error_message.unwrap().starts_with("E2432"));
     }
+
     assert_eq!(scene.produce(batch(Some(&soon))).await.base_offset, 10);
     assert_eq!(lock(&mut scene.member("a").await, OPEN, 20).await.len(), 11, "all but the delayed record");
 }
@@ -219,6 +232,7 @@ async fn a_name_belongs_to_a_share_group_or_to_a_consumer_group() {
         ask!(Client::connect(scene.address).await, 8, OffsetCommit, request).topics[0].partitions[0]
             .error_code
     };
+
     eventually_async("a consumer group", || async {
         (commit("readers").await == ErrorCode::NONE).then_some(())
     })
@@ -235,6 +249,7 @@ async fn a_name_belongs_to_a_share_group_or_to_a_consumer_group() {
         protocols: vec![JoinGroupRequestProtocol { name: "range".to_owned(), metadata: Bytes::new() }],
         ..Default::default()
     };
+
     assert_eq!(ask!(member.client, 5, JoinGroup, classic).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     let mut listed = ask!(member.client, 5, ListGroups, ListGroupsRequest::default()).groups;
     listed.retain(|group| group.group_type == "Share");
@@ -265,6 +280,7 @@ async fn a_session_with_too_many_failed_partitions_must_be_opened_again_and_keep
         request.topics[0].partitions.extend(invented.map(partition));
         assert_eq!(ask!(member.client, 2, ShareFetch, request).error_code, ErrorCode::NONE);
     }
+
     assert_eq!(member.fetch(3, 1, 0, &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
     assert_eq!(member.fetch(OPEN, 1, 0, &[]).await.responses[0].partitions.len(), 1);
     assert_eq!(member.acknowledge(1, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE);

@@ -27,6 +27,7 @@ async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
         (response.responses[0].partition_responses[0].error_code == ErrorCode::NONE).then_some(())
     })
     .await;
+
     let mut client = Client::connect(addresses[0]).await;
     let racks = ask!(client, 9, Metadata, metadata_of(TOPIC)).brokers.into_iter().map(|broker| broker.rack);
     assert_eq!(racks.collect::<Vec<_>>(), ZONES.map(|zone| Some(zone.to_owned())));
@@ -37,6 +38,7 @@ async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
         let mut client = Client::connect(addresses[leader]).await;
         let beyond = fetch_in(&mut client, ZONES[follower], 99).await;
         let referral = fetch_in(&mut client, ZONES[follower], 0).await;
+
         // The consumer returns without progress.
         let again = fetch_in(&mut client, ZONES[follower], 0).await;
         let works = beyond.error_code == ErrorCode::OFFSET_OUT_OF_RANGE
@@ -46,10 +48,13 @@ async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
         works.then_some(follower)
     })
     .await;
-    let (address, zone) = (addresses[follower], ZONES[follower]);
+
+    let address = addresses[follower];
+    let zone = ZONES[follower];
     eventually_async("a follower that serves its zone, and leaves all else to the leader", || async {
         let (_, follower) = leader_and_follower(&addresses).await;
-        let (mut client, zone) = (Client::connect(addresses[follower]).await, ZONES[follower]);
+        let mut client = Client::connect(addresses[follower]).await;
+        let zone = ZONES[follower];
         let served = records(fetch_in(&mut client, zone, 0).await.records.joined()).len() >= 5;
         let refused = [fetch_in(&mut client, zone, 99).await, fetch_in(&mut client, "", 0).await];
         (served && refused.iter().all(|data| data.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER))
@@ -61,6 +66,7 @@ async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
     for node in (0..3).filter(|node| usize::try_from(*node) != Ok(follower)) {
         cluster.nodes.remove(&node).unwrap().kill().await;
     }
+
     let mut client = Client::connect(address).await;
     eventually_async("the follower stops serving", async || {
         fetch_in(&mut client, zone, 0).await.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER
@@ -83,6 +89,7 @@ async fn a_client_that_asks_for_one_replica_gets_three_and_is_told_so() {
         let created = ask!(client, 7, CreateTopics, request).topics.remove(0);
         assert_eq!((created.error_code, created.replication_factor), (ErrorCode::NONE, 3));
     }
+
     let found = ask!(client, 9, Metadata, metadata_of(TOPIC)).topics.remove(0);
     assert_eq!(found.partitions[0].replica_nodes.len(), 3);
 }
@@ -98,6 +105,7 @@ async fn a_minimum_of_five_replicas_also_holds_for_assignments_defaults_and_auto
         replication_factor,
         ..Default::default()
     };
+
     let assignments = vec![CreatableReplicaAssignment { partition_index: 0, broker_ids: vec![0, 1, 2] }];
     let topics =
         vec![topic("three", 3), topic("any", -1), CreatableTopic { assignments, ..topic("placed", -1) }];
@@ -106,6 +114,7 @@ async fn a_minimum_of_five_replicas_also_holds_for_assignments_defaults_and_auto
         assert_eq!(refused.error_code, ErrorCode::INVALID_REPLICATION_FACTOR, "{}", refused.name);
         assert!(refused.error_message.unwrap().contains("kafka.replicas_min"));
     }
+
     assert_eq!(
         ask!(client, 9, Metadata, metadata_of(TOPIC)).topics[0].error_code,
         ErrorCode::INVALID_REQUEST
@@ -129,6 +138,7 @@ async fn a_fetch_that_waits_at_a_follower_brings_no_records_of_a_later_epoch() {
         (data.error_code == ErrorCode::NONE).then_some((leader, follower, request))
     })
     .await;
+
     let mut client = Client::connect(addresses[follower]).await;
     let waiting = async { ask!(client, 12, Fetch, FetchRequest { max_wait_ms: 30_000, ..request }) };
     let fail_over = async {

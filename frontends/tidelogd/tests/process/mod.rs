@@ -28,6 +28,7 @@ async fn a_bare_start_makes_a_cluster_of_one_that_keeps_its_records_over_a_stop(
         let offset = client.produce(log, &numbered(number..number + 1)).await.unwrap();
         assert_eq!(offset, Offset(u64::from(number)));
     }
+
     let profile = std::fs::read_to_string(data.join("client.toml")).unwrap();
     assert!(profile.contains("tls/client.pem") && profile.contains(&node.native.to_string()), "{profile}");
     let logged = node.logged();
@@ -36,6 +37,7 @@ async fn a_bare_start_makes_a_cluster_of_one_that_keeps_its_records_over_a_stop(
         "{logged}"
     );
     assert_eq!(node.terminate().await.code(), Some(0));
+
     let logged = node.logged();
     assert!(!logged.contains("not transferred"), "it does not wait for another node to take over: {logged}");
 
@@ -63,12 +65,14 @@ async fn what_was_acknowledged_survives_sigkill() {
         };
         let before = client.values(log).await;
         assert_eq!(before[..acknowledged.len()], acknowledged[..], "round {round}");
+
         // A batch without a response may or may not be there. A record that is there now must stay.
         acknowledged = before;
         for number in 0..200_u64 {
             let value = vec![format!("round {round} value {number}")];
             assert!(client.send(number, &Request::Produce { log }, &batch_of(&value)).await);
         }
+
         for _ in 0..150 {
             let answer = client.answer().await.unwrap();
             answer.answer.unwrap();
@@ -76,6 +80,7 @@ async fn what_was_acknowledged_survives_sigkill() {
         acknowledged.extend((0..150).map(|number| format!("round {round} value {number}")));
         node.kill().await;
     }
+
     let (_node, mut client) = alone(&data).await;
     let found = client.values(log.unwrap()).await;
     assert_eq!(found[..acknowledged.len()], acknowledged[..]);
@@ -93,6 +98,7 @@ async fn a_disk_that_refuses_writes_ends_the_node_and_takes_nothing_acknowledged
     node.refuse_writes();
     assert!(client.send(1, &Request::Produce { log }, &batch_of(&numbered(10..20))).await);
     assert_eq!(node.ended().await.code(), Some(3));
+
     let answer = client.answer().await;
     assert!(
         answer.is_none_or(|frame| frame.answer.is_err()),
@@ -111,13 +117,16 @@ async fn a_request_for_an_old_generation_gets_the_current_one() {
     let (_node, mut client) = alone(&folder.path().join("data")).await;
     let old = client.create("orders").await.unwrap();
     client.produce(old, &numbered(0..3)).await.unwrap();
+
     let deletion = Request::DeleteChannel { name: "orders".to_owned(), generation: Some(old.generation) };
     client.ask(deletion, &[]).await.0.unwrap();
     let error = client.produce(old, &numbered(0..1)).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::UnknownChannel);
+
     let new = client.create("orders").await.unwrap();
     let error = client.produce(old, &numbered(0..1)).await.unwrap_err();
-    let (asked, current) = (old.generation, new.generation);
+    let asked = old.generation;
+    let current = new.generation;
     assert_eq!(error.code, ErrorCode::GenerationMismatch { asked, current });
     assert_eq!(client.values(new).await, Vec::<String>::new());
 }
@@ -144,6 +153,7 @@ async fn a_wrong_configuration_starts_nothing_and_exits_with_2() {
         (&["--host", "10.1.2.3"], "E2206"),
         (&["--tick", "5"], "unexpected argument"),
     ];
+
     for (flags, expected) in cases {
         let output = run(&[&["--data-dir", data], flags].concat()).await;
         assert_eq!(output.status.code(), Some(2), "{flags:?}");
@@ -161,9 +171,11 @@ async fn a_node_in_maintenance_is_alive_but_not_ready_and_opens_no_file() {
     let probes = std::net::SocketAddr::from(([127, 0, 0, 1], ports.first()));
     let mut command = Command::new(program("tidelogd"));
     command.args(["--data-dir", data.to_str().unwrap(), "--listen-metrics", &probes.to_string()]);
+
     let mut node = Process::spawn(command.args(["--maintenance", "0"])).unwrap();
     assert_eq!(eventually_async("an answer", || get(probes, "/healthz")).await.0, 200);
     node.signal(Signal::HUP).unwrap();
+
     let (status, reason) = get(probes, "/readyz").await.unwrap();
     assert!(status == 503 && reason.starts_with("E2900 node 0"), "{status} {reason}");
     node.signal(Signal::TERM).unwrap();
@@ -179,6 +191,7 @@ async fn in_development_the_api_and_the_console_answer_on_every_address() {
     let mut command = Command::new(program("tidelogd"));
     command.args(["--data-dir", folder.path().to_str().unwrap(), "--base-port", &ports.first().to_string()]);
     Tuning::Alone.apply(&mut command);
+
     let _node =
         Process::spawn(command.args(["--development", "true", "--kafka-listen", "0.0.0.0:0"])).unwrap();
     // A listener on 127.0.0.1 would not answer here.
@@ -198,9 +211,11 @@ async fn a_sighup_during_the_start_does_not_end_the_node() {
     let pipe = path("ca.pem");
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0)
         .unwrap();
+
     let mut command = Command::new(program("tidelogd"));
     command.args(["--data-dir", &path("data"), "--base-port", "0", "--bootstrap"]);
     command.args(["--tls-ca", &pipe, "--tls-cert", &path("n.pem"), "--tls-key", &path("n.key")]);
+
     let mut node = Process::spawn(&mut command).unwrap();
     let process = procfs::process::Process::new(node.id().cast_signed()).unwrap();
     eventually_async("a handler for SIGHUP, which has number 1", async || {
@@ -208,6 +223,7 @@ async fn a_sighup_during_the_start_does_not_end_the_node() {
     })
     .await;
     node.signal(Signal::HUP).unwrap();
+
     // An empty file is not a valid certificate, so the node exits with an error.
     tokio::task::spawn_blocking(move || std::fs::write(pipe, "")).await.unwrap().unwrap();
     assert_eq!(node.ended().await.code(), Some(1));
@@ -221,12 +237,14 @@ async fn a_node_whose_log_nobody_reads_serves_and_stops() {
     let data = folder.path().join("data");
     let (reader, log) = std::io::pipe().unwrap();
     let mut filler = log.try_clone().unwrap();
+
     // Keeps the pipe full until its reader is dropped.
     let full = std::thread::spawn(move || while filler.write_all(&[b'.'; 4096]).is_ok() {});
     let ports = Ports::reserve();
     let mut command = Command::new(program("tidelogd"));
     command.args(["--data-dir", data.to_str().unwrap(), "--base-port", &ports.first().to_string()]);
     Tuning::Alone.apply(&mut command);
+
     let mut node = Process::spawn(command.stderr(log)).unwrap();
     eventually_async("a node that is ready", || async {
         let text = std::fs::read_to_string(data.join("addresses.json")).ok()?;
@@ -249,7 +267,8 @@ async fn a_peer_with_an_expired_certificate_is_seen_in_log_and_metrics() {
     let data = folder.path().join("data");
     let (node, _client) = alone(&data).await;
     let read = |name: &str| std::fs::read_to_string(data.join("tls").join(name)).unwrap();
-    let (ca, ca_key) = (read("ca.pem"), read("ca.key"));
+    let ca = read("ca.pem");
+    let ca_key = read("ca.key");
     let file = |text| PemFile { path: &data, text };
     let authority = Authority::load(&file(&ca), &file(&ca_key)).unwrap();
     let expired = authority.expiring(TimestampMs(1_000_000_000_000)).issue_node(NodeId(1)).unwrap();
@@ -258,6 +277,7 @@ async fn a_peer_with_an_expired_certificate_is_seen_in_log_and_metrics() {
     let config = tidelog_tls::client_config(&credentials, Protocol::Peer).unwrap();
     let peers = std::net::SocketAddr::new(node.native.ip(), node.native.port() + 1);
     let name = tidelog_tls::node_name(NodeId(0), credentials.cluster());
+
     // The client may seem connected for a moment.
     drop(endpoint.connect_with(config, peers, &name).unwrap().await);
     eventually_async("a line and a metric about it", || async {
@@ -289,6 +309,7 @@ async fn a_member_without_its_directory_does_not_start_by_itself() {
         &path("k"),
     ])
     .await;
+
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(text.contains("E2210"), "{text}");
@@ -306,6 +327,7 @@ async fn garbage_on_every_port_leaves_the_node_unharmed() {
             udp.send_to(&vec![fill; size], peers).unwrap();
         }
     }
+
     let mut tcp = tokio::net::TcpStream::connect(node.admin).await.unwrap();
     tcp.write_all(&[0xff; 1000]).await.unwrap();
     let log = client.create("orders").await.unwrap();
@@ -320,6 +342,7 @@ async fn three_nodes_lose_their_leader_and_nothing_else() {
     let mut cluster = Cluster::start(3, Tuning::Failovers, &[]).await;
     let log = cluster.create("orders").await;
     cluster.append(0, log, 0..50).await;
+
     let leader = cluster.leader_of(log).await;
     cluster.nodes.remove(&leader).unwrap().kill().await;
     let next = cluster.leader_of(log).await;
@@ -336,12 +359,14 @@ async fn three_nodes_lose_their_leader_and_nothing_else() {
         })
         .await;
     }
+
     let mut chains = Vec::new();
     for node in 0..3 {
         let mut client = cluster.client(node).await;
         assert_eq!(client.values(log).await, numbered(0..100), "node {node}");
         chains.push(client.chain_at(log, Offset(100)).await);
     }
+
     assert_eq!(chains[0], chains[1]);
     assert_eq!(chains[1], chains[2]);
     for node in cluster.nodes.values_mut() {

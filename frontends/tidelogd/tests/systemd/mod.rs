@@ -20,6 +20,7 @@ fn first_of_two(folder: &Path, ports: &Ports, flags: &[&str]) -> Process {
             std::fs::write(folder.join(name), text).unwrap();
         }
     }
+
     let port = ports.first();
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let (_, allowed) = status.split_once("Cpus_allowed_list:").unwrap();
@@ -49,6 +50,7 @@ async fn receive(systemd: &UnixDatagram, is_complete: impl Fn(&[String]) -> bool
             received.push(String::from_utf8_lossy(&message[..length]).trim_end().to_owned());
         }
     };
+
     let outcome = tokio::time::timeout(TIMEOUT, receiving).await;
     assert!(outcome.is_ok(), "{received:?}");
     received
@@ -79,7 +81,8 @@ fn hanging_file(path: &Path) {
 async fn a_start_that_waits_for_a_file_asks_systemd_for_more_time() {
     let oidc = ["--oidc-issuer", "pods", "--oidc-audience", "tidelog", "--oidc-jwks-file", "keys.json"];
     for name in ["ca.pem", "keys.json"] {
-        let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+        let folder = tempfile::tempdir().unwrap();
+        let ports = Ports::reserve();
         let systemd = UnixDatagram::bind(folder.path().join("notify")).unwrap();
         hanging_file(&folder.path().join(name));
         let _node = first_of_two(folder.path(), &ports, &oidc);
@@ -93,7 +96,8 @@ async fn a_start_that_waits_for_a_file_asks_systemd_for_more_time() {
 /// Regression: a running node read its certificates again on a thread that serves clients. If a file hung, so did the node.
 #[tokio::test]
 async fn a_node_stays_alive_while_a_reload_waits_for_a_file() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let folder = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let systemd = UnixDatagram::bind(folder.path().join("notify")).unwrap();
     let node = first_of_two(folder.path(), &ports, &["--bootstrap"]);
     ready_and_alive(&systemd, "STATUS=not ready: ").await;
@@ -107,7 +111,8 @@ async fn a_node_stays_alive_while_a_reload_waits_for_a_file() {
 
 #[tokio::test]
 async fn a_node_without_a_majority_tells_systemd_that_it_has_started_and_runs() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let folder = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let systemd = UnixDatagram::bind(folder.path().join("notify")).unwrap();
     let _node = first_of_two(folder.path(), &ports, &["--bootstrap"]);
     ready_and_alive(&systemd, "STATUS=not ready: ").await;
@@ -116,7 +121,8 @@ async fn a_node_without_a_majority_tells_systemd_that_it_has_started_and_runs() 
 /// Otherwise `systemctl start` on the first machine would not return before the others are started.
 #[tokio::test]
 async fn an_empty_node_that_waits_for_the_others_tells_systemd_that_it_has_started_and_runs() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let folder = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let systemd = UnixDatagram::bind(folder.path().join("notify")).unwrap();
     let _node = first_of_two(folder.path(), &ports, &[]);
     ready_and_alive(&systemd, "STATUS=not ready: E1281").await;
@@ -127,7 +133,8 @@ async fn an_empty_node_that_waits_for_the_others_tells_systemd_that_it_has_start
 async fn an_address_in_use_has_the_exit_code_that_asks_for_another_start() {
     let folder = tempfile::tempdir().unwrap();
     let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (data, address) = (folder.path().join("data"), taken.local_addr().unwrap().to_string());
+    let data = folder.path().join("data");
+    let address = taken.local_addr().unwrap().to_string();
     let flags = ["--data-dir", data.to_str().unwrap(), "--base-port", "0", "--listen-native", &address];
     let output = run(&flags).await;
     assert_eq!(output.status.code(), Some(5), "{}", String::from_utf8_lossy(&output.stderr));

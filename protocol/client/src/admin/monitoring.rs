@@ -107,6 +107,7 @@ impl Admin<'_> {
         let attempt = self.client.attempt() + wait;
         let call = Call { deadline, attempt, ..self.client.call_of(Target::Any, request.request()) };
         let page = self.client.ask_with(&request, call).await?;
+
         if !page.current
             && let Ok((_, answer)) =
                 self.most_current(&Request::Events(EventsRequest { wait_ms: 0, ..wanted })).await
@@ -233,22 +234,28 @@ impl Admin<'_> {
     /// Asks each node once, as described above. Returns the best answer with its node.
     async fn most_current(self, request: &Request) -> Result<(NodeId, Answer), ClientError> {
         let mut until = self.client.deadline().max(Instant::now() + ANSWER_WITHIN);
-        let (mut asked, mut running) = (BTreeSet::new(), JoinSet::new());
-        let (mut best, mut failures) = (None::<(NodeId, Answer)>, Failures::default());
+        let mut asked = BTreeSet::new();
+        let mut running = JoinSet::new();
+        let mut best = None::<(NodeId, Answer)>;
+        let mut failures = Failures::default();
+
         loop {
             for node in self.client.cluster.nodes_ever_named() {
                 if asked.len() < ASKED_MAX && asked.insert(node) {
-                    let (cluster, request) = (self.client.cluster.clone(), request.clone());
+                    let cluster = self.client.cluster.clone();
+                    let request = request.clone();
                     running.spawn(async move {
                         (node, cluster.call(node, Lane::Control, &request, Bytes::new(), until).await)
                     });
                 }
             }
+
             // Each call ends by itself at the first deadline, and then says why.
             let limit = if best.is_some() { until } else { until + ANOTHER_NODE };
             let Ok(Some(Ok((node, answered)))) = timeout_at(limit, running.join_next()).await else {
                 return best.ok_or_else(|| failures.into_error());
             };
+
             match answered.map(|frame| frame.answer) {
                 Ok(Ok(answer)) if is_current(&answer) => return Ok((node, answer)),
                 Ok(Ok(answer)) => {

@@ -79,6 +79,7 @@ impl Admin<'_> {
         {
             return Ok(());
         }
+
         let failed =
             |source| ClientError::GroupNotCreated { group: group.to_owned(), source: Box::new(source) };
         let mut set: Vec<_> = WORKER_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -87,6 +88,7 @@ impl Admin<'_> {
             self.ensure_channel(&channel).await.map_err(failed)?;
             set.push((DEAD_LETTER_CHANNEL.to_owned(), channel));
         }
+
         set.retain(|(name, _)| !settings.iter().any(|(given, _)| given == name));
         set.extend_from_slice(settings);
         let request =
@@ -100,6 +102,7 @@ impl Admin<'_> {
             Err(ClientError::UnknownChannel { .. }) => {}
             found => return found.map(drop),
         }
+
         let new = NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
         let mut attempts = 1;
         loop {
@@ -127,7 +130,8 @@ impl Admin<'_> {
         channel: &str,
         starts: &[(LogId, Offset)],
     ) -> Result<(), ClientError> {
-        let (group, channel) = (group.to_owned(), channel.to_owned());
+        let group = group.to_owned();
+        let channel = channel.to_owned();
         self.change_queues(QueueRequest::Subscribe { group, channel, starts: starts.to_vec(), tenant: None })
             .await
     }
@@ -199,7 +203,8 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Admin::reset_queues`].
     pub async fn delete_share_group(self, group: &str, channel: Option<&str>) -> Result<(), ClientError> {
-        let (group, channel) = (group.to_owned(), channel.map(str::to_owned));
+        let group = group.to_owned();
+        let channel = channel.map(str::to_owned);
         self.change_queues(QueueRequest::Delete { group, channel }).await
     }
 

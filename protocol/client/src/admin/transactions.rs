@@ -36,6 +36,7 @@ impl Admin<'_> {
                 }
             }
         }
+
         all.sort_by(|one, other| one.id.cmp(&other.id));
         Ok(all)
     }
@@ -112,7 +113,8 @@ impl Admin<'_> {
         channel: Option<&str>,
         selection: OpenSelection,
     ) -> Result<Vec<OpenRecords>, ClientError> {
-        let (deadline, mut groups) = (self.client.deadline(), self.groups_of(channel).await?);
+        let deadline = self.client.deadline();
+        let mut groups = self.groups_of(channel).await?;
         while Instant::now() < deadline {
             let found = self.open_in_all(&groups, selection).await?;
             let now = self.groups_of(channel).await?;
@@ -140,6 +142,7 @@ impl Admin<'_> {
                 all.extend(found?);
             }
         }
+
         all.sort_by_key(|open| (open.log, open.first));
         Ok(all)
     }
@@ -149,7 +152,8 @@ impl Admin<'_> {
         group: GroupId,
         selection: OpenSelection,
     ) -> Result<Vec<OpenRecords>, ClientError> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let page = self.client.ask(Target::Any, typed::open_records(group, selection, after)).await?;
             after = page.get(TRANSACTIONS_PER_ANSWER_MAX - 1).map(|last| (last.log, last.first));

@@ -41,6 +41,7 @@ fn metadata_answers_with_different_leaders_are_merged() {
     let whole = view.completed(metadata(&[Some(0), None]), metadata(&[None, Some(2)]));
     assert!(view.is_complete(&whole, &names));
     assert_eq!(whole.channels, metadata(&[Some(0), Some(2)]).channels);
+
     // The client keeps a suspect leader only as long as no answer names another one.
     view.suspects.insert(NodeId(0), Instant::now() + SUSPECT);
     let newer = view.completed(metadata(&[Some(0), Some(2)]), metadata(&[Some(1), None]));
@@ -55,7 +56,8 @@ fn metadata_answers_with_different_leaders_are_merged() {
 #[test]
 fn the_newest_generation_wins_in_any_order_of_answers() {
     let view = View::default();
-    let (old, new) = (of_generation(1, &[None]), of_generation(2, &[Some(2)]));
+    let old = of_generation(1, &[None]);
+    let new = of_generation(2, &[Some(2)]);
     assert_eq!(view.completed(old.clone(), new.clone()).channels, new.channels);
     assert_eq!(view.completed(new.clone(), old).channels, new.channels);
 }
@@ -76,7 +78,8 @@ async fn the_batch_limit_of_the_nodes_holds_while_none_is_linked() {
 /// again and again, and said that nobody led the partition.
 #[test]
 fn a_slow_replica_gets_time_to_name_its_leader() {
-    let (mut view, mut info) = (View::default(), metadata(&[None]));
+    let mut view = View::default();
+    let mut info = metadata(&[None]);
     info.channels[0].partitions[0].replicas = vec![NodeId(1), NodeId(2)];
     let both = BTreeSet::from([NodeId(1), NodeId(2)]);
     assert_eq!(view.wait_for_better(&info, &both), BETTER_OF_REPLICA);
@@ -89,7 +92,9 @@ fn a_slow_replica_gets_time_to_name_its_leader() {
 /// an existing channel as unknown.
 #[test]
 fn a_channel_is_not_missing_before_a_majority_had_time_to_answer() {
-    let (info, known, other) = (metadata(&[None]), ["flights".to_owned()], ["orders".to_owned()]);
+    let info = metadata(&[None]);
+    let known = ["flights".to_owned()];
+    let other = ["orders".to_owned()];
     assert_eq!(wait_for_channels(&info, &other, 1, 3), BETTER_OF_MAJORITY);
     assert_eq!(wait_for_channels(&info, &other, 2, 3), BETTER, "a dead node causes no delay");
     assert_eq!(wait_for_channels(&info, &known, 1, 3), BETTER);
@@ -100,8 +105,10 @@ fn a_channel_is_not_missing_before_a_majority_had_time_to_answer() {
 async fn partitions_of_a_group_that_was_split_get_different_leaders() {
     let fake = FakeCluster::start().await;
     let cluster = crate::Client::new(fake.profile, ClientOptions::default()).unwrap().cluster;
-    let (mut before, after) = (metadata(&[Some(1), Some(1)]), metadata(&[Some(1), None]));
+    let mut before = metadata(&[Some(1), Some(1)]);
+    let after = metadata(&[Some(1), None]);
     before.channels[0].partitions[1].group = GroupId(1);
+
     let [kept, moved] = [0, 1].map(|number| before.channels[0].partitions[number].log);
     cluster.remember(&before, None);
     cluster.set_leader("flights", moved, Some(NodeId(0)));

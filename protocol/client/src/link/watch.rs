@@ -45,10 +45,12 @@ pub(super) async fn run(connection: quinn::Connection, owed: Arc<Owed>, silence:
             }
             silent_for = Duration::ZERO;
         }
+
         tokio::time::sleep(TICK).await;
         let now = connection.stats().udp_rx.datagrams;
         silent_for = if now == seen { silent_for + TICK } else { Duration::ZERO };
         seen = now;
+
         // On a slow network even the first answer takes one round trip. Ignore this if the round
         // trip is shorter than a tick.
         if silent_for + TICK > silence + connection.rtt() {

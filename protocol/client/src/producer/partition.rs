@@ -104,6 +104,7 @@ impl Task {
             if self.flights.is_empty() && self.open.is_none() && self.closed {
                 return;
             }
+
             match self.send_unsent().await {
                 Ok(()) => {}
                 Err(Setback::Final(error)) => {
@@ -115,6 +116,7 @@ impl Task {
                     continue;
                 }
             }
+
             match self.next_event().await {
                 Event::Queued(Some(queued)) => self.take(queued),
                 Event::Queued(None) => self.closed = true,
@@ -174,11 +176,13 @@ impl Task {
                     *self.producer.insert(minted)
                 }
             };
+
             let Some(mut open) = self.open.take() else { return Ok(()) };
             if self.shared.options.compresses_large && open.builder.bytes() > self.shared.accepted_bytes_max()
             {
                 open.builder.set_codec(Codec::Zstd);
             }
+
             let stamp = ProducerStamp { id, epoch, first_sequence: self.next_sequence };
             let count = open.builder.count();
             match open.builder.build(Some(stamp)) {
@@ -198,6 +202,7 @@ impl Task {
                 }
                 Err(error) => open.waiters.fail(&error.into()),
             }
+
             self.update_under_way();
             if let Some(record) = self.carried.take() {
                 self.carried = self.opened().take(record);
@@ -227,6 +232,7 @@ impl Task {
         if self.flights.iter().all(|flight| flight.attempt.is_some()) {
             return Ok(());
         }
+
         let timeout = self.shared.options.attempt_timeout;
         let until = Instant::now() + timeout;
         // On a slow network the node's window may stay full for long. A dead node ends the link.
@@ -235,12 +241,14 @@ impl Task {
             Some(link) => link.clone(),
             None => self.find_leader(deadline.min(until)).await?,
         };
+
         self.link = Some(link.clone());
         let request = Request::Produce { log: self.log };
         for flight in self.flights.iter_mut().filter(|flight| flight.attempt.is_none()) {
             if flight.sent {
                 self.shared.summary(self.index, |summary| summary.retries += 1);
             }
+
             let sending = link.send(Lane::Produce, &request, flight.batch.bytes().clone(), None);
             flight.sent = true;
             match tokio::time::timeout_at(deadline, sending).await {
@@ -296,12 +304,14 @@ impl Task {
                 None => std::future::pending().await,
             }
         };
+
         let time = async {
             match due {
                 Some(due) => tokio::time::sleep_until(due).await,
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             biased;
             answer = answer => Event::Answer(answer),
@@ -315,13 +325,16 @@ impl Task {
         if self.give_up_late(now) {
             return;
         }
+
         let Some(oldest) = self.flights.front() else { return };
         let Some(attempt) = oldest.attempt.as_ref().filter(|attempt| attempt.until <= now) else { return };
-        let (cluster, options) = (&self.shared.client.cluster, &self.shared.options);
+        let cluster = &self.shared.client.cluster;
+        let options = &self.shared.options;
         let deadline = oldest.deadline.min(now + cluster.options.connect_timeout);
         if cluster.is_replaced(attempt.link.node, &self.shared.channel, self.log, deadline).await {
             return self.rewind(Duration::ZERO).await;
         }
+
         let until = Instant::now() + options.attempt_timeout;
         for attempt in self.flights.iter_mut().filter_map(|flight| flight.attempt.as_mut()) {
             attempt.until = until;
@@ -333,9 +346,11 @@ impl Task {
         if self.flights.front().is_none_or(|oldest| oldest.deadline > now) {
             return false;
         }
+
         let waited = self.shared.options.delivery_timeout.as_millis();
         let waited_ms = u64::try_from(waited).unwrap_or(u64::MAX);
-        let (what, last) = ("Produce".to_owned(), self.shared.client.cluster.cause(&self.last_error()));
+        let what = "Produce".to_owned();
+        let last = self.shared.client.cluster.cause(&self.last_error());
         self.fail_all(&ClientError::Timeout { what, waited_ms, last });
         true
     }
@@ -382,6 +397,7 @@ impl Task {
                 Setback::Again(self.pause())
             }
         };
+
         match setback {
             Setback::Again(pause) => self.rewind(pause).await,
             Setback::Final(error) => {
@@ -400,8 +416,11 @@ impl Task {
         };
         let Some(flight) = self.flights.pop_front() else { return false };
         self.update_under_way();
+
         let count = u64::from(flight.batch.count());
-        (self.acknowledged, self.unknown_since, self.hints) = (Some(Instant::now()), None, 0);
+        self.acknowledged = Some(Instant::now());
+        self.unknown_since = None;
+        self.hints = 0;
         self.refusal = None;
         self.shared.summary(self.index, |summary| {
             summary.records += count;
@@ -423,10 +442,13 @@ impl Task {
                 return Setback::Again(self.pause());
             }
         }
-        let (cluster, channel) = (&self.shared.client.cluster, &self.shared.channel);
+
+        let cluster = &self.shared.client.cluster;
+        let channel = &self.shared.channel;
         if matches!(reply.code, ErrorCode::GenerationMismatch { .. }) {
             return Setback::Final(ClientError::ChannelChanged { channel: channel.clone() });
         }
+
         match reply.retry {
             Retry::Never => {
                 Setback::Final(ClientError::Refused { node: link.node, what: "Produce".to_owned(), reply })
@@ -462,11 +484,13 @@ impl Task {
                 break;
             }
         }
+
         self.link = None;
         for flight in &mut self.flights {
             // The task ignores a later answer to this attempt.
             flight.uncertain |= flight.attempt.take().is_some();
         }
+
         let now = Instant::now();
         let deadline = self.flights.front().map_or(now, |oldest| oldest.deadline);
         tokio::time::sleep_until((now + pause).min(deadline)).await;
@@ -478,11 +502,13 @@ impl Task {
         tracing::warn!(channel = self.shared.channel, log = %self.log, %cause, "records failed");
         let mut flights = std::mem::take(&mut self.flights).into_iter();
         self.update_under_way();
+
         // Without a batch in flight, the open one is the oldest, and was never sent.
         let is_oldest = flights.len() == 0 && cause.outcome() == Outcome::NotCommitted;
         if let Some(oldest) = flights.next() {
             oldest.fail(cause);
         }
+
         flights.for_each(|flight| flight.fail_after_earlier(cause));
         if let Some(open) = self.open.take() {
             open.waiters.fail(&if is_oldest { cause.clone() } else { earlier_failed(cause) });
@@ -490,6 +516,7 @@ impl Task {
         if let Some(carried) = self.carried.take() {
             refuse(Queued::Record(carried), cause);
         }
+
         // Bounded by the size of the queue, so that the loop ends even if callers keep sending.
         for _ in 0..self.shared.options.queue_records {
             match self.queue.try_recv() {
@@ -497,7 +524,11 @@ impl Task {
                 Err(_) => break,
             }
         }
-        (self.producer, self.next_sequence, self.acknowledged, self.link) = (None, 0, None, None);
+
+        self.producer = None;
+        self.next_sequence = 0;
+        self.acknowledged = None;
+        self.link = None;
         self.refusal = None;
     }
 }
@@ -535,7 +566,9 @@ impl Task {
             Ok(minted) => minted,
             Err(error) => return Setback::Final(error),
         };
-        (self.producer, self.next_sequence) = (Some((id, epoch)), 0);
+        self.producer = Some((id, epoch));
+        self.next_sequence = 0;
+
         for flight in &mut self.flights {
             flight.batch =
                 flight.batch.with_producer(ProducerStamp { id, epoch, first_sequence: self.next_sequence });

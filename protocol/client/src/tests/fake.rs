@@ -95,7 +95,9 @@ impl FakeCluster {
         let authority = Authority::create(CLUSTER).unwrap();
         let state = Arc::new(Mutex::new(State::default()));
         let grown = Arc::new(watch::Sender::new(0));
-        let (mut addresses, mut cut) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut cut = Vec::new();
+
         for id in 0..3 {
             let pair = authority.issue_node(NodeId(id)).unwrap();
             let config = server_config(&credentials(&authority, &pair), Protocol::Native).unwrap();
@@ -105,6 +107,7 @@ impl FakeCluster {
             cut.push(silent);
             tokio::spawn(serve(endpoint, Node { id, grown: grown.clone(), state: state.clone() }));
         }
+
         let nodes = addresses.iter().zip(0..).map(|(address, id)| ProfileNode {
             id: NodeId(id),
             native: address.to_string(),
@@ -192,6 +195,7 @@ async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::Rec
                 send.lock().await.write_all(&out).await.unwrap();
                 continue;
             }
+
             let slot = shared.slots.clone().acquire_owned().await.unwrap();
             let request = RequestFrame::decode(frame).unwrap();
             let is_fetch = matches!(request.request, Request::Fetch(_));
@@ -202,6 +206,7 @@ async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::Rec
                 return;
             }
         }
+
         let chunk = tokio::select! {
             chunk = receive.read_chunk(1 << 20, true) => chunk,
             () = shared.node.finishes() => return,
@@ -227,6 +232,7 @@ async fn answer(
         };
         drop(tokio::time::timeout(Duration::from_millis(fetch.max_wait_ms.into()), enough).await);
     }
+
     let (mut withheld, pieces) = {
         let state = shared.node.state.lock().unwrap();
         (state.withheld.subscribe(), state.pieces)
@@ -235,6 +241,7 @@ async fn answer(
     if is_fetch || matches!(request.request, Request::Produce { .. }) {
         withheld.wait_for(|withheld| !*withheld).await.unwrap();
     }
+
     let Some(answers) = shared.node.answer(&request) else {
         shared.connection.close(9_u32.into(), b"fault");
         return false;
@@ -244,6 +251,7 @@ async fn answer(
         encode_answer(request.correlation, &answer, payload.len(), &mut out).unwrap();
         out.extend_from_slice(&payload);
     }
+
     let mut send = send.lock().await;
     if let Some((count, pause)) = pieces.filter(|_| is_fetch) {
         let mut pace = tokio::time::interval(pause);
@@ -286,7 +294,10 @@ impl Node {
             fetch_bytes_max: 1 << 24,
             requests_max: self.requests_max(),
         };
-        let (node, incarnation, boot_epoch) = (NodeId(self.id), Incarnation(1), BootEpoch(1));
+        let node = NodeId(self.id);
+        let incarnation = Incarnation(1);
+        let boot_epoch = BootEpoch(1);
+
         Welcome {
             version,
             cluster: CLUSTER,
@@ -303,15 +314,22 @@ impl Node {
         match &frame.request {
             Request::Metadata { .. } => plain(Ok(Answer::Metadata(self.metadata()))),
             Request::Cluster => {
-                let (current, (nodes, groups, zones)) = (self.leads(), Default::default());
+                let current = self.leads();
+                let nodes = Default::default();
+                let groups = Default::default();
+                let zones = Default::default();
                 let info = ClusterInfo { cluster: CLUSTER, current, nodes, groups, zones };
                 plain(Ok(Answer::Cluster(Box::new(info))))
             }
             Request::Health(_) => {
-                let (node, current) = (NodeId(self.id), self.leads());
+                let node = NodeId(self.id);
+                let current = self.leads();
                 let loss_budget = LossBudget { before_unavailable: None, before_loss: None, zones: None };
-                let (level, time) = (Level::Degraded, TimestampMs(0));
-                let (findings, nodes, groups) = (vec![], vec![], vec![]);
+                let level = Level::Degraded;
+                let time = TimestampMs(0);
+                let findings = vec![];
+                let nodes = vec![];
+                let groups = vec![];
                 let health = Health { level, node, time, current, loss_budget, findings, nodes, groups };
                 plain(Ok(Answer::Health(Box::new(health))))
             }
@@ -331,6 +349,7 @@ impl Node {
                 if let Some(refused) = self.not_leader(&state).filter(|_| !*any_replica) {
                     return Some(refused);
                 }
+
                 let end = if matches!(at, OffsetSpec::Latest | OffsetSpec::Stable) { state.end } else { 0 };
                 plain(Ok(Answer::Offset { offset: Offset(end) }))
             }
@@ -383,8 +402,10 @@ impl Node {
         let mut state = self.state.lock().unwrap();
         state.looked += 1;
         let leader = NodeId(if state.stubborn && self.id == 0 { 0 } else { state.leader });
-        let (orphan, batch_bytes_max) = (state.orphan, state.batch_bytes_max);
+        let orphan = state.orphan;
+        let batch_bytes_max = state.batch_bytes_max;
         drop(state);
+
         let replicas = vec![NodeId(0), NodeId(1), NodeId(2)];
         let partition =
             PartitionInfo { log: LOG, group: GroupId(1), leader: Some(leader), replicas: replicas.clone() };
@@ -423,12 +444,14 @@ impl Node {
         if let Some(refused) = self.not_leader(state) {
             return Some(refused);
         }
+
         let batch = Batch::parse(payload, BatchLimits::CAP).unwrap();
         match state.faults.pop_front() {
             None => {
                 if let Some(reply) = state.always.clone() {
                     return plain(Err(reply));
                 }
+
                 let answer = state.append(&batch);
                 plain(answer)
             }
@@ -459,9 +482,11 @@ impl Node {
             return Some(refused);
         }
         if state.damaged && self.id == 0 {
-            let (start, end) = (fetch.offset, fetch.offset.plus(1));
+            let start = fetch.offset;
+            let end = fetch.offset.plus(1);
             return plain(Err(refusal(ErrorCode::DamagedRange { start, end }, Retry::Never)));
         }
+
         let max_bytes = usize::try_from(fetch.max_bytes).unwrap();
         let mut payload = BytesMut::new();
         let mut next_offset = fetch.offset;
@@ -472,10 +497,12 @@ impl Node {
                 next_offset = batch.last_offset().unwrap().plus(1);
             }
         }
+
         if std::mem::take(&mut state.corrupt_fetch) {
             let last = payload.len() - 1;
             payload[last] ^= 1;
         }
+
         let fetched = Answer::Fetched {
             high_watermark: Offset(state.end),
             last_stable_offset: Offset(state.end),
@@ -500,16 +527,19 @@ impl State {
         if window.is_empty() && range.0 != 0 {
             return Err(refusal(ErrorCode::UnknownProducer, Retry::Never));
         }
+
         if window.back().is_some_and(|(_, last, _)| last + 1 != range.0) {
             return Err(refusal(ErrorCode::OutOfOrderSequence, Retry::Never));
         }
+
         let base = self.end;
         window.push_back((range.0, range.1, base));
         window.drain(..window.len().saturating_sub(5));
         self.end += u64::from(batch.count());
         self.batches.push(batch.stamped_bytes(Offset(base), LeaderEpoch(1)));
         if self.move_at.is_some_and(|at| self.end >= at) {
-            (self.leader, self.move_at) = (1, None);
+            self.leader = 1;
+            self.move_at = None;
         }
         Ok(produced(base, batch, false))
     }

@@ -21,6 +21,7 @@ pub(super) async fn forwarder(server: SocketAddr) -> (SocketAddr, Arc<AtomicBool
             if silent.load(Ordering::SeqCst) {
                 continue;
             }
+
             let socket = match inner.get(&client) {
                 Some(socket) => socket.clone(),
                 None => {

@@ -18,6 +18,7 @@ async fn a_consumer_waits_for_an_answer_that_is_arriving() {
     let hurried = Client::new(cluster.profile.clone(), options).unwrap();
     let producer = client(&cluster).producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
+
     let options = ConsumerOptions { max_wait: Duration::ZERO, ..ConsumerOptions::default() };
     let mut consumer = hurried.consumer(CHANNEL, 0, Start::Earliest, options).await.unwrap();
     cluster.with(|state| state.pieces = Some((40, Duration::from_millis(50))));
@@ -37,6 +38,7 @@ async fn a_batch_that_is_answered_late_is_sent_once() {
         state.looked
     });
     let deliveries = send(&producer, &values(0..40)).await;
+
     // The producer asks all three nodes for the leader, again and again.
     eventually_async("three rounds", async || cluster.with(|state| state.looked) >= looked + 9).await;
     cluster.with(|state| state.withheld.send_replace(false));
@@ -71,11 +73,13 @@ async fn a_cancelled_poll_loses_nothing() {
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
     cluster.with(|state| state.withheld.send_replace(true));
+
     let mut consumer =
         client.consumer(CHANNEL, 0, Start::Earliest, ConsumerOptions::default()).await.unwrap();
     for _ in 0..5 {
         timeout(Duration::from_millis(20), consumer.poll()).await.unwrap_err();
     }
+
     cluster.with(|state| state.withheld.send_replace(false));
     assert_eq!(consumer.poll().await.unwrap().records.len(), 10);
     assert_eq!(cluster.with(|state| state.fetched), 1);
@@ -93,6 +97,7 @@ async fn cancelled_fetches_still_count_towards_the_limit() {
         let mut consumer = client.consumer(CHANNEL, 0, Start::Earliest, options.clone()).await.unwrap();
         timeout(Duration::from_millis(50), consumer.poll()).await.unwrap_err();
     }
+
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
 }
@@ -122,6 +127,7 @@ async fn the_first_record_has_the_full_delivery_timeout() {
     let client = Client::new(cluster.profile.clone(), options).unwrap();
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     (0..3).for_each(|node| cluster.kill(node));
+
     let delivery = producer.send(NewRecord::value("flight 0")).await.unwrap();
     let mut delivered = Box::pin(delivery);
     timeout(2 * request_timeout, &mut delivered).await.unwrap_err();
@@ -138,6 +144,7 @@ async fn an_answer_from_a_stopping_node_is_received() {
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..10)).await).await;
     cluster.with(|state| state.pieces = Some((10, Duration::from_millis(50))));
+
     let options = ConsumerOptions { max_wait: Duration::ZERO, ..ConsumerOptions::default() };
     let mut consumer = client.consumer(CHANNEL, 0, Start::Earliest, options).await.unwrap();
     let stopping = async {

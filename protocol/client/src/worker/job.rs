@@ -39,15 +39,18 @@ pub(super) fn jobs_of(
     mut payload: Bytes,
 ) -> Result<Vec<Job>, ClientError> {
     let wrong = |why: String| ClientError::WrongRecords { node, why };
-    let (mut jobs, lock) = (Vec::new(), Duration::from_millis(taken.lock_ms.into()));
+    let mut jobs = Vec::new();
+    let lock = Duration::from_millis(taken.lock_ms.into());
     let records_max = usize::try_from(request.records_max).unwrap_or(usize::MAX);
     for TakenLog { log, bytes, acquired } in &taken.logs {
-        let (log, bytes) = (*log, usize::try_from(*bytes).unwrap_or(usize::MAX));
+        let log = *log;
+        let bytes = usize::try_from(*bytes).unwrap_or(usize::MAX);
         if log.generation != request.generation || bytes > payload.len() {
             return Err(wrong(format!(
                 "log {log} is of another channel, or lacks some of its {bytes} bytes"
             )));
         }
+
         let mut batches = payload.split_to(bytes);
         let offsets = acquired.iter().map(|one| (one.first.get()..=one.last.get(), one.deliveries));
         let mut locked = offsets.flat_map(|(all, count)| all.map(move |one| (Offset(one), count))).peekable();
@@ -62,6 +65,7 @@ pub(super) fn jobs_of(
                 if record.offset != offset && batch.codec() != tidelog_wire::batch::Codec::None {
                     continue;
                 }
+
                 let Some((_, deliveries)) = locked.next().filter(|(offset, _)| *offset == record.offset)
                 else {
                     return Err(wrong(format!(
@@ -69,19 +73,24 @@ pub(super) fn jobs_of(
                         record.offset
                     )));
                 };
+
                 if jobs.len() == records_max {
                     return Err(wrong(format!(
                         "it has more than the {records_max} records that were asked for"
                     )));
                 }
-                let (token, jobs_max) = (taken.holder, taken.jobs_max);
+
+                let token = taken.holder;
+                let jobs_max = taken.jobs_max;
                 jobs.push(Job { record, log, deliveries, token, jobs_max, lock });
             }
         }
+
         if !batches.is_empty() {
             return Err(wrong(format!("log {log} has {} bytes after its locked records", batches.len())));
         }
     }
+
     if !payload.is_empty() {
         return Err(wrong(format!("{} bytes belong to no log", payload.len())));
     }
@@ -110,9 +119,11 @@ mod tests {
         let log = LogId { generation: Generation(1), partition: Partition(0) };
         let range =
             |&(first, last, deliveries)| Acquired { first: Offset(first), last: Offset(last), deliveries };
-        let (bytes, acquired) = (batch.len().try_into().unwrap(), locked.iter().map(range).collect());
+        let bytes = batch.len().try_into().unwrap();
+        let acquired = locked.iter().map(range).collect();
         let taken = Taken { logs: vec![TakenLog { log, bytes, acquired }], ..Taken::default() };
-        let (group, generation) = ("g".to_owned(), log.generation);
+        let group = "g".to_owned();
+        let generation = log.generation;
         let request = TakeRequest {
             group,
             generation,

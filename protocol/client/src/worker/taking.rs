@@ -74,7 +74,8 @@ impl Drop for Unclaimed {
         if !self.jobs.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (subscription, jobs) = (self.subscription.clone(), std::mem::take(&mut self.jobs));
+            let subscription = self.subscription.clone();
+            let jobs = std::mem::take(&mut self.jobs);
             let take = self.take.take();
             runtime.spawn(async move {
                 // If this fails, the locks expire.
@@ -145,25 +146,31 @@ impl Taker {
                 allowed: "at least 1",
             });
         }
+
         self.stayed = 0;
         self.follow_background()?;
         let (sender, mut answers) = mpsc::channel(1);
-        let (mut asked, mut next_take) = (BTreeSet::new(), Instant::now());
+        let mut asked = BTreeSet::new();
+        let mut next_take = Instant::now();
+
         loop {
             let now = Instant::now();
             self.ready.retain(|node| !asked.contains(node));
             if now >= next_take
                 && let Some(node) = self.ready.pop_front()
             {
-                let (asking, sender) = (self.ask(node, records_max, Vec::new()), sender.clone());
+                let asking = self.ask(node, records_max, Vec::new());
+                let sender = sender.clone();
                 tokio::spawn(async move { sender.send((node, asking.await.0)).await.is_ok() });
                 asked.insert(node);
                 next_take = now + ANSWER_TIMEOUT;
             }
+
             self.start_background(&asked, now);
             if asked.is_empty() && deadline.is_some_and(|deadline| now >= deadline) {
                 return Ok(Vec::new());
             }
+
             let times = [self.metadata_due, Some(next_take), deadline].into_iter().flatten();
             let wake = times.filter(|time| *time > now).fold(now + METADATA_INTERVAL, Instant::min);
             tokio::select! {
@@ -203,6 +210,7 @@ impl Taker {
         if let Err(error) = self.follow_background() {
             return (false, Err(error));
         }
+
         self.stayed = self.stayed.saturating_add(1);
         self.start_background(&[node].into(), Instant::now());
         // As a task, so that the records go back if the caller or the timeout ends first.
@@ -257,17 +265,20 @@ impl Taker {
         acknowledgements: Vec<Acknowledgements>,
     ) -> impl Future<Output = (TakeAnswer, bool)> + use<> {
         let records_max = records_max.min(u32::try_from(QUEUE_RECORDS_PER_REQUEST_MAX).unwrap_or(u32::MAX));
-        let (subscription, generation) = (self.subscription.clone(), self.generation);
+        let subscription = self.subscription.clone();
+        let generation = self.generation;
         let wait = if records_max == 0 { PROBE_WAIT } else { Duration::ZERO };
         let pending = (records_max > 0).then(|| subscription.takes.subscribe());
         async move {
             let Subscription { client, options, .. } = &*subscription;
-            let (group, bytes_max) = (options.group.clone(), options.bytes_max);
+            let group = options.group.clone();
+            let bytes_max = options.bytes_max;
             let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
             let take = TakeRequest { group, generation, records_max, bytes_max, wait_ms, acknowledgements };
+
             // A take that is given up leaves its records locked, so it gets the whole time.
-            let (request, deadline) =
-                (Request::Queues(QueueRequest::Take(take.clone())), client.deadline() + wait);
+            let request = Request::Queues(QueueRequest::Take(take.clone()));
+            let deadline = client.deadline() + wait;
             let frame = match client.cluster.call(node, Lane::Fetch, &request, Bytes::new(), deadline).await {
                 Ok(frame) => frame,
                 Err(CallError::Fatal(error)) => return (TakeAnswer::Error(*error), false),
@@ -329,6 +340,7 @@ impl Taker {
             }
             News::Metadata(found) => found,
         };
+
         self.metadata_due = Some(Instant::now() + PAUSE);
         let subscription = self.subscription.clone();
         let Subscription { client, channel, .. } = &*subscription;
@@ -349,6 +361,7 @@ impl Taker {
             Err(error @ (ClientError::Unreachable { .. } | ClientError::Untrusted { .. })) => error.reason(),
             Err(error) => return Err(error),
         };
+
         if self.leaderless_since.get_or_insert_with(Instant::now).elapsed()
             < client.cluster.options.request_timeout
         {
@@ -367,6 +380,7 @@ impl Taker {
         if !leaders.contains(&None) {
             self.metadata_due = Some(Instant::now() + METADATA_INTERVAL);
         }
+
         self.generation = channel.generation;
         self.sources.retain(|log, _| log.generation == channel.generation);
         self.leaders = leaders.iter().flatten().copied().collect();

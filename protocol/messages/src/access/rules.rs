@@ -149,7 +149,8 @@ impl Acl {
     /// Everything but its operations.
     #[must_use]
     pub fn key(&self) -> RuleKey {
-        let (principal, resource) = (self.principal.clone(), self.resource.clone());
+        let principal = self.principal.clone();
+        let resource = self.resource.clone();
         RuleKey { principal, resource, effect: self.effect, from: self.from }
     }
 
@@ -238,10 +239,12 @@ impl Field for RuleKey {
     }
 
     fn read(bytes: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let (mut effect, mut from) = (Effect::Allow, None);
+        let mut effect = Effect::Allow;
+        let mut from = None;
         if bytes.left().first() == Some(&QUALIFIED) {
             bytes.only(field, QUALIFIED)?;
-            (effect, from) = (bytes.get("effect")?, bytes.get("from")?);
+            effect = bytes.get("effect")?;
+            from = bytes.get("from")?;
             if effect == Effect::Allow && from.is_none() {
                 return Err(MalformedField { field, problem: "neither a denial nor a range" });
             }

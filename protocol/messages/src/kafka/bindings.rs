@@ -83,7 +83,8 @@ pub const fn permission_type(effect: Effect) -> i8 {
 /// # Errors
 /// Why no rule can have it.
 pub fn resource(binding: &AclCreation) -> Result<Resource, &'static str> {
-    let (name, pattern_type) = (binding.resource_name.as_str(), binding.resource_pattern_type);
+    let name = binding.resource_name.as_str();
+    let pattern_type = binding.resource_pattern_type;
     let kind = match binding.resource_type {
         TOPIC => ResourceKind::Channel,
         GROUP => ResourceKind::ConsumerGroup,
@@ -96,6 +97,7 @@ pub fn resource(binding: &AclCreation) -> Result<Resource, &'static str> {
             );
         }
     };
+
     let is_empty = name.is_empty();
     let name = match pattern_type {
         LITERAL if name.ends_with('*') && name != WILDCARD => {

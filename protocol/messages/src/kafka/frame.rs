@@ -81,6 +81,7 @@ fn read_header(from: &mut Reader) -> Result<RequestHeader, DecodeError> {
     let api = ApiKey::from_number(number).filter(supported);
     let api = api.ok_or(DecodeError::Unsupported { api: number, version })?;
     let correlation_id = i32::read(from, 0)?;
+
     // This string has a length of 16 bits in all versions.
     let client_id = from.string()?;
     if api.versions().contains(&version) {
@@ -129,6 +130,7 @@ fn write_response(
     if api != ApiKey::ApiVersions {
         to.put_tags(&[]);
     }
+
     response.write(&mut to, version);
     to
 }

@@ -82,6 +82,7 @@ impl Reader {
         if i16::try_from(length).is_err() {
             return Err(self.malformed("is longer than 32767 bytes"));
         }
+
         let bytes = self.rest.split_to(length);
         Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
     }

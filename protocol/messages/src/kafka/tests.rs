@@ -44,6 +44,7 @@ where
             let theirs =
                 Theirs::decode(&mut rest, version).unwrap_or_else(|error| panic!("{error}: {}", case()));
             assert!(rest.is_empty(), "{} bytes left: {}", rest.len(), case());
+
             let their_fields = fields(&theirs);
             for (field, count) in fields(&message) {
                 let found = their_fields.get(&field).copied().unwrap_or_default();
@@ -54,6 +55,7 @@ where
                     case()
                 );
             }
+
             let mut again = BytesMut::new();
             theirs.encode(&mut again, version).unwrap_or_else(|error| panic!("{error}: {}", case()));
             assert_eq!(again, bytes, "{}", case());

@@ -36,6 +36,7 @@ impl Writer {
             self.buffer.put_u8(low | 0x80);
             value >>= 7;
         }
+
         let [low, ..] = value.to_le_bytes();
         self.buffer.put_u8(low);
     }
@@ -130,6 +131,7 @@ impl Writer {
             parts.push(bytes);
             taken = at;
         }
+
         if !rest.is_empty() {
             parts.push(rest);
         }

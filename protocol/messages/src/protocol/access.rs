@@ -132,6 +132,7 @@ pub(super) mod samples {
             stored_key: vec![1; bytes],
             server_key: vec![2; bytes],
         };
+
         let changes = Box::new(KeysChanges { sha256: KeysChange::Remove, sha512: KeysChange::Set(keys(64)) });
         let keys = Box::new(UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) });
         [

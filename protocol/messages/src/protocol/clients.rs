@@ -147,7 +147,9 @@ impl ChannelReaders {
         if self.fetching > 0 {
             parts.push(counted(self.fetching, "fetching connection"));
         }
-        let (known, reasons) = (parts.join(", "), self.unknown.join(", and "));
+
+        let known = parts.join(", ");
+        let reasons = self.unknown.join(", and ");
         match (known.is_empty(), reasons.is_empty()) {
             (true, true) => "none".to_owned(),
             (true, false) => format!("unknown, because {reasons}"),

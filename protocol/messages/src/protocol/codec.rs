@@ -178,6 +178,7 @@ fn decode_numbered<T: Decode<()>>(what: &'static str, mut header: Bytes) -> Resu
         let reason = format!("{} bytes, expected at least 8", header.len());
         return Err(ProtocolError::Header { what, correlation: None, reason });
     }
+
     let correlation = header.get_u64_le();
     Ok((correlation, decode_all(what, Some(correlation), &header)?))
 }

@@ -66,9 +66,11 @@ impl Commit {
     #[must_use]
     pub fn portions(commits: &[Self]) -> Vec<Vec<Self>> {
         let bytes_of = |commit: &Self| commit.metadata.len().saturating_add(COMMIT_BYTES);
-        let (mut left, mut portions) = (commits.iter().peekable(), Vec::new());
+        let mut left = commits.iter().peekable();
+        let mut portions = Vec::new();
         while let Some(first) = left.next() {
-            let (mut portion, mut bytes) = (vec![first.clone()], bytes_of(first));
+            let mut portion = vec![first.clone()];
+            let mut bytes = bytes_of(first);
             while portion.len() < OFFSETS_PER_REQUEST_MAX
                 && let Some(next) =
                     left.next_if(|next| bytes.saturating_add(bytes_of(next)) <= COMMITS_BYTES_MAX)
@@ -181,7 +183,8 @@ pub(super) mod samples {
     }
 
     pub(in crate::protocol) fn answers() -> [Answer; 2] {
-        let (name, state) = ("billing".to_owned(), "Stable".to_owned());
+        let name = "billing".to_owned();
+        let state = "Stable".to_owned();
         let summary = ConsumerGroupSummary { name, state: state.clone(), members: 1 };
         let member = ConsumerMemberInfo {
             id: "kcat-1".to_owned(),
@@ -189,8 +192,10 @@ pub(super) mod samples {
             client: "kcat".to_owned(),
             host: "127.0.0.1".to_owned(),
         };
+
         let partition = ConsumerPartitionInfo { log: LOG, committed: Some(Offset(7)), member: Some(0) };
-        let (assignor, members) = ("range".to_owned(), vec![member]);
+        let assignor = "range".to_owned();
+        let members = vec![member];
         let info = ConsumerGroupInfo { state, assignor, members, partitions: vec![partition] };
         [Answer::ConsumerGroups(vec![summary]), Answer::ConsumerGroup(Some(Box::new(info)))]
     }

@@ -61,6 +61,7 @@ impl Frame {
         if received.len() < total {
             return Ok(None);
         }
+
         let mut rest = received.split_to(total).freeze();
         rest.advance(LENGTHS_BYTES);
         let header = rest.split_to(header_bytes);
@@ -119,6 +120,7 @@ fn lengths(received: &[u8], limits: FrameLimits) -> Result<Option<(usize, usize)
     if at.remaining() < LENGTH_BYTES {
         return Ok(None);
     }
+
     let rest = narrow(at.get_u32_le().into());
     let rest_max = LENGTH_BYTES + limits.header_bytes_max + limits.payload_bytes_max;
     if rest > rest_max {
@@ -130,6 +132,7 @@ fn lengths(received: &[u8], limits: FrameLimits) -> Result<Option<(usize, usize)
     if at.remaining() < LENGTH_BYTES {
         return Ok(None);
     }
+
     let header = narrow(at.get_u32_le().into());
     let Some(payload) = (rest - LENGTH_BYTES).checked_sub(header) else {
         return Err(ProtocolError::FrameLengths { rest, header });
@@ -141,6 +144,7 @@ fn lengths(received: &[u8], limits: FrameLimits) -> Result<Option<(usize, usize)
             max: limits.header_bytes_max,
         });
     }
+
     if payload > limits.payload_bytes_max {
         return Err(ProtocolError::FrameTooLarge {
             part: "payload",
@@ -156,10 +160,12 @@ fn lengths_of(header: usize, payload: usize) -> Result<(u32, u32), ProtocolError
         let max = limits::PROTOCOL_PAYLOAD_BYTES_MAX;
         return Err(ProtocolError::PayloadTooLarge { found: payload, max });
     }
+
     let too_large = ProtocolError::HeaderTooLarge { found: header, max: limits::PROTOCOL_HEADER_BYTES_MAX };
     if header > limits::PROTOCOL_HEADER_BYTES_MAX {
         return Err(too_large);
     }
+
     match (u32::try_from(header), u32::try_from(LENGTH_BYTES + header + payload)) {
         (Ok(header), Ok(rest)) => Ok((header, rest)),
         _ => Err(too_large),

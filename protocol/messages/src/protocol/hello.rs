@@ -116,6 +116,7 @@ impl Hello {
                 max: limits::TEXT_BYTES_MAX,
             });
         }
+
         let mut header = BytesMut::with_capacity(8 + self.client.len());
         header.put_slice(&MAGIC);
         header.put_u16_le(self.version_lowest);
@@ -134,6 +135,7 @@ impl Hello {
         if header.len() > limits::TEXT_BYTES_MAX {
             return Err(short("a greeting", "the client's name is too long"));
         }
+
         let client = String::from_utf8(header.to_vec())
             .map_err(|_| short("a greeting", "the client's name is not UTF-8"))?;
         Ok(Self { version_lowest, version_highest, client })
@@ -193,6 +195,7 @@ impl HelloAnswer {
         if header.len() < 2 {
             return Err(short("a welcome", "cut short"));
         }
+
         let version = header.get_u16_le();
         if version == REFUSED {
             let (version_lowest, version_highest) = versions("a refusal", &mut header)?;
@@ -209,6 +212,7 @@ impl HelloAnswer {
                 spoken_highest: version,
             });
         }
+
         let body = codec::decode_all::<WelcomeBody>("a welcome", None, &header)?;
         let WelcomeBody { cluster, node, incarnation, boot_epoch, limits, origin } = body;
         Ok(Self::Welcome(Welcome { version, cluster, origin, node, incarnation, boot_epoch, limits }))

@@ -353,10 +353,12 @@ impl Request {
         if let Self::Config(request) = self {
             return !request.has_side_effects();
         }
+
         let changes_channel = matches!(
             self,
             Self::CreateChannels { .. } | Self::DeleteChannel { .. } | Self::ConfigureChannel { .. }
         );
+
         // A second retry would bring back the records that workers have accepted since the first.
         !changes_channel
             && !matches!(

@@ -186,6 +186,7 @@ fn all_refusals() -> BytesMut {
         ErrorCode::Internal,
         ErrorCode::UnknownProducer,
     ];
+
     let retries = [Retry::Never, Retry::Here { after_ms: 20 }, Retry::Leader, Retry::MayHaveCommitted];
     let mut out = BytesMut::new();
     for (number, (code, retry)) in (1..).zip(codes.into_iter().zip(retries.into_iter().cycle())) {
@@ -206,6 +207,7 @@ fn every_request_is_decoded_from_any_split_of_its_bytes() {
     for (number, request) in (0..).zip(requests()) {
         sent.unsplit(request_bytes(number, &request));
     }
+
     let mut received = BytesMut::new();
     let mut arrived = Vec::new();
     for byte in sent {
@@ -214,6 +216,7 @@ fn every_request_is_decoded_from_any_split_of_its_bytes() {
             arrived.push(RequestFrame::decode(frame).unwrap());
         }
     }
+
     Frame::check_end(&received).unwrap();
     assert_eq!(arrived.iter().map(|frame| frame.request.clone()).collect::<Vec<_>>(), requests());
     assert_eq!(
@@ -258,6 +261,7 @@ fn oversized_and_contradictory_lengths_are_refused_before_anything_is_read() {
         bytes.put_u32_le(header);
         Frame::take(&mut bytes, FrameLimits::REQUESTS)
     };
+
     assert!(matches!(lengths(u32::MAX, 0), Err(ProtocolError::FrameTooLarge { part: "frame", .. })));
     assert!(matches!(lengths(70_000, 66_000), Err(ProtocolError::FrameTooLarge { part: "header", .. })));
     // The largest payload is an encrypted batch of 16 MiB.
@@ -317,6 +321,7 @@ fn greetings_choose_the_newest_common_version_or_refuse() {
     let hello = Hello::decode(&take(&mut bytes).unwrap().unwrap()).unwrap();
     assert_eq!(hello, Hello::new("test"));
     assert_eq!(hello.choose_version(), Ok(2));
+
     let later = Hello { version_lowest: 3, version_highest: 9, client: String::new() };
     let refusal = later.choose_version().unwrap_err();
     for answer in [HelloAnswer::Welcome(welcome()), HelloAnswer::Refused(refusal)] {
@@ -357,6 +362,7 @@ proptest! {
             drop(RequestFrame::decode(frame.clone()));
             drop(AnswerFrame::decode(frame));
         }
+
         let frame = Frame { header: bytes.into(), payload: Bytes::new() };
         drop(Hello::decode(&frame));
         drop(HelloAnswer::decode(&frame));

@@ -54,7 +54,8 @@ impl Authorities {
         let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_ref())).collect();
         let (first, intermediates) = chain.split_first()?;
         let cert = EndEntityCert::try_from(first).ok()?;
-        let (algorithms, now) = (provider().signature_verification_algorithms.all, UnixTime::now());
+        let algorithms = provider().signature_verification_algorithms.all;
+        let now = UnixTime::now();
         let has_issued = |der: &CertificateDer<'_>| {
             let Ok(anchor) = webpki::anchor_from_trusted_cert(der) else { return false };
             let anchors = [anchor];

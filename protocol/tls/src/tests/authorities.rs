@@ -41,9 +41,11 @@ fn with_other_signature(cert: &[u8]) -> Vec<u8> {
     let (low, borrow) = ORDER.1.overflowing_sub(u128::from_be_bytes(*low));
     let high = ORDER.0 - u128::from_be_bytes(*rest.last_chunk().unwrap()) - u128::from(borrow);
     let mut negated = [&[0][..], &high.to_be_bytes(), &low.to_be_bytes()].concat();
+
     while negated[0] == 0 && negated[1] < 0x80 {
         negated.remove(0);
     }
+
     let signature = element(0x30, &[element(2, numbers[0]), element(2, &negated)].concat());
     let signature = element(3, &[&[0], signature.as_slice()].concat());
     element(0x30, &[element(0x30, parts[0]), element(0x30, parts[1]), signature].concat())
@@ -63,8 +65,10 @@ fn the_holder_cannot_change_the_id_of_a_certificate_and_a_new_one_has_another() 
 
 #[tokio::test]
 async fn an_authority_is_replaced_in_steps_and_a_step_that_comes_too_early_is_refused() {
-    let (old, new) = (Authority::create(CLUSTER).unwrap(), Authority::create(CLUSTER).unwrap());
-    let (old_pair, new_pair) = (old.issue_node(NodeId(0)).unwrap(), new.issue_node(NodeId(0)).unwrap());
+    let old = Authority::create(CLUSTER).unwrap();
+    let new = Authority::create(CLUSTER).unwrap();
+    let old_pair = old.issue_node(NodeId(0)).unwrap();
+    let new_pair = new.issue_node(NodeId(0)).unwrap();
     let zero = trusting(&[&old], &old_pair).unwrap();
     let renew = |authorities: &[&Authority], pair| zero.renew(&trusting(authorities, pair).unwrap(), NOW);
     let [of_old, of_new] =
@@ -76,9 +80,11 @@ async fn an_authority_is_replaced_in_steps_and_a_step_that_comes_too_early_is_re
     assert!(renew(&[&old, &new], &old_pair).unwrap());
     let early = renew(&[&new], &old_pair).unwrap_err().to_string();
     assert!(early.starts_with("E1412") && zero.own().trusted.len() == 2, "{early}");
+
     let peer_of =
         async |peer| zero.peer(&connect(&zero, peer, &name, Protocol::Peer).await.1.unwrap()).unwrap();
-    let (old_peer, new_peer) = (peer_of(&of_old).await, peer_of(&of_new).await);
+    let old_peer = peer_of(&of_old).await;
+    let new_peer = peer_of(&of_new).await;
     assert_eq!(zero.own().trusted, [old_peer.authority, new_peer.authority]);
 
     assert!(renew(&[&old, &new], &new_pair).unwrap() && renew(&[&new], &new_pair).unwrap());
@@ -88,6 +94,7 @@ async fn an_authority_is_replaced_in_steps_and_a_step_that_comes_too_early_is_re
         error = zero.distrusted(&old_peer) => error.to_string(),
         () = std::future::ready(()) => panic!("the connection of the old authority continues"),
     };
+
     assert!(ended.starts_with("E1414"), "{ended}");
     assert!(connect(&zero, &of_old, &name, Protocol::Peer).await.1.unwrap_err().contains("E1415"));
     assert_eq!(peer_of(&of_new).await, new_peer);

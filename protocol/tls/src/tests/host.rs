@@ -36,6 +36,7 @@ fn client(
     let der = |text: &str| CertificateDer::from_pem_slice(text.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(der(authority.cert_pem())).unwrap();
+
     let begun = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[version]).unwrap();
     let begun = begun.with_root_certificates(roots);
     Arc::new(match user {
@@ -71,6 +72,7 @@ async fn meet(
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).await.is_ok() && answer == b"welcome"
     };
+
     let accept = async {
         let stream = listener.accept().await.unwrap().0;
         let (mut stream, user) = match clients {
@@ -81,6 +83,7 @@ async fn meet(
                 (stream, Some(user.name))
             }
         };
+
         stream.write_all(b"welcome").await.unwrap();
         stream.shutdown().await.unwrap();
         Ok(user)
@@ -100,6 +103,7 @@ async fn a_client_that_verifies_host_names_accepts_only_the_named_hosts() {
             assert_eq!(server.is_valid_for(&name.parse().unwrap()), is_named);
         }
     }
+
     let untrusting = client(&HostAuthority::create().unwrap(), &TLS13, None);
     assert!(!meet(&server, ClientCertificate::Ignored, untrusting, HOST).await.0);
 }
@@ -112,6 +116,7 @@ async fn a_required_certificate_names_the_user() {
     let host = authority.issue_server(&[HOST.parse().unwrap()]).unwrap();
     let foreign = HostAuthority::create().unwrap().issue_user("alice").unwrap();
     let node = Authority::create(ClusterId(7)).unwrap().issue_client("alice").unwrap();
+
     for version in [&TLS12, &TLS13] {
         let ask = |user| meet(&server, ClientCertificate::Required, client(&authority, version, user), HOST);
         let (is_answered, user) = ask(Some(&alice)).await;
@@ -127,7 +132,8 @@ async fn a_required_certificate_names_the_user() {
 #[test]
 fn an_authority_continues_after_a_reload_and_foreign_files_are_refused() {
     let authority = HostAuthority::create().unwrap();
-    let (cert, key) = (authority.cert_pem().to_owned(), authority.key_pem());
+    let cert = authority.cert_pem().to_owned();
+    let key = authority.key_pem();
     let loaded = HostAuthority::load(&file("ca.pem", &cert), &file("ca.key", &key)).unwrap();
     let pair = loaded.issue_server(&[HOST.parse().unwrap()]).unwrap();
     let cert = CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap();
@@ -145,7 +151,8 @@ fn an_authority_continues_after_a_reload_and_foreign_files_are_refused() {
 #[test]
 fn invalid_files_are_named() {
     let authority = HostAuthority::create().unwrap();
-    let (one, other) = (authority.issue_user("a").unwrap(), authority.issue_user("b").unwrap());
+    let one = authority.issue_user("a").unwrap();
+    let other = authority.issue_user("b").unwrap();
     let parse = |cert: &str, key: &str, ca| {
         HostCredentials::parse(&file("k.pem", cert), &file("k.key", key), ca).unwrap_err().to_string()
     };
@@ -155,6 +162,7 @@ fn invalid_files_are_named() {
         (parse(&one.cert, &other.key, None), "E1405 k.pem"),
         (parse(&one.cert, &one.key, Some(&file("ca.pem", "x"))), "E1460 ca.pem"),
     ];
+
     for (error, begin) in cases {
         assert!(error.starts_with(begin), "{error}");
     }
@@ -166,6 +174,7 @@ fn a_renewal_replaces_the_certificate_unless_it_has_expired() {
     let authority = HostAuthority::create().unwrap();
     let current = server(&authority);
     assert!(!current.renew(&current.clone(), now).unwrap(), "the certificate is already in use");
+
     let later = authority.expiring(TimestampMs(now.get() + 1_000));
     let clone = current.clone();
     assert!(current.renew(&server(&later), now).unwrap());
@@ -178,7 +187,8 @@ fn a_renewal_replaces_the_certificate_unless_it_has_expired() {
 #[tokio::test]
 async fn a_revoked_user_fails_the_handshake_and_the_server_names_the_certificate() {
     let authority = HostAuthority::create().unwrap();
-    let (server, alice) = (server(&authority), authority.issue_user("alice").unwrap());
+    let server = server(&authority);
+    let alice = authority.issue_user("alice").unwrap();
     let id = CertificateFacts::read(&file("a.pem", &alice.cert)).unwrap().id;
     for version in [&TLS12, &TLS13] {
         let client = client(&authority, version, Some(&alice));

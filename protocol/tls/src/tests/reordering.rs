@@ -49,6 +49,7 @@ impl End {
         if connection.poll_transmit(now, 1, &mut packet).is_none() || packet.len() > MTU {
             return;
         }
+
         self.sent_packets += 1;
         let is_late = self.sent_packets.is_multiple_of(LATE_EVERY);
         let delay = if is_late { ONE_WAY + LATE_BY } else { ONE_WAY };
@@ -89,6 +90,7 @@ impl Link {
         let credentials = node(&authority, 1);
         let mut server = server_config(&credentials, Protocol::Peer).unwrap();
         server.transport_config(Arc::clone(&config));
+
         let mut client = client_config(&credentials, Protocol::Peer).unwrap();
         client.transport_config(config);
 

@@ -43,6 +43,7 @@ impl Cluster {
         let source = std::path::absolute(dir.join("clock.c")).map_err(failed(dir, "find it"))?;
         let library = source.with_extension("so");
         fs::write(&source, SOURCE).map_err(failed(&source, "write it"))?;
+
         let status =
             Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status().await;
         status

@@ -81,6 +81,7 @@ impl World<'_> {
             must_fail || self.model.current_logs().iter().any(|(_, log)| self.model.may_lack_records(*log));
         let first = self.model.moments.len().saturating_sub(1);
         self.history.note(&format!("begin {name}"));
+
         let wait = if must_fail {
             "1"
         } else if may_fail {
@@ -88,6 +89,7 @@ impl World<'_> {
         } else {
             "60"
         };
+
         let mut command = self.begin_backup(&["--name", &name, "--wait-seconds", wait])?;
         match during {
             // A step may end an outage.
@@ -103,12 +105,14 @@ impl World<'_> {
                 }
             }
         }
+
         let ran = self.end_backup(command).await?;
         self.history.note(&format!("{name}: {}", ran.text()));
         match ran.code {
             Some(0) if !must_fail => {
                 self.history.count("backups");
-                let (window, harms_before) = (first..self.model.moments.len(), self.model.harms.len());
+                let window = first..self.model.moments.len();
+                let harms_before = self.model.harms.len();
                 self.model.backups.push(Backup { name, window, harms_before, is_deleted: false });
                 Ok(())
             }
@@ -129,12 +133,14 @@ impl World<'_> {
         if !self.model.now.channels.contains_key(TABLE) {
             self.create(TABLE, 1, &[(POLICY, "compact"), (DIRTY_RATIO, "0.01")]).await?;
         }
+
         let found = self.model.current_logs().into_iter().find(|(channel, _)| channel == TABLE);
         let Some((_, log)) = found else { return Ok(()) };
         for _ in 0..3 {
             self.append_to(TABLE, log).await?;
             self.back_up(&[]).await?;
         }
+
         tokio::time::sleep(self.maintenance_time()).await;
         self.read(TABLE, log).await
     }
@@ -164,12 +170,14 @@ impl World<'_> {
         // The model does not know which records need a key file, nor when a node replaces its coverage report.
         let is_modelled = |name: &str| !name.starts_with("keys/") && !name.starts_with("coverage/");
         objects.retain(|object| object.records.is_none() == (kind < 2) && is_modelled(&object.name));
+
         let mut damage = Damage::Lost;
         if kind != 2 {
             objects = Vec::from_iter(self.rng.choice(objects));
             let flipped = Damage::Flipped(self.rng.u64(..1000));
             damage = self.rng.choice([Damage::Lost, Damage::Lost, Damage::Cut, flipped]).unwrap_or(damage);
         }
+
         for object in objects {
             self.site.store.harm(&self.site.name, &object, damage)?;
             let Object { name, records } = object;
@@ -201,6 +209,7 @@ pub(super) fn check_list(model: &Model, listed: &Listed) -> Vec<String> {
             found.push(format!("the list lacks {}", backup.name));
         }
     }
+
     found.extend(names.iter().map(|name| format!("the list has {name}, which has failed or was deleted")));
     found
 }

@@ -140,8 +140,10 @@ impl<'a> Expected<'a> {
         archived: &[(LogId, Range<u64>)],
     ) -> Vec<String> {
         if self.may_not_know() || self.may_fail() && !report.complete {
-            (self.is_excused, self.window) = (true, &self.model.moments);
+            self.is_excused = true;
+            self.window = &self.model.moments;
         }
+
         let mut found = Vec::from_iter(self.check_verdict(report));
         found.extend(report.partitions.iter().filter_map(ReportedLog::check_covered));
         let mut ends = BTreeMap::new();
@@ -153,6 +155,7 @@ impl<'a> Expected<'a> {
                 }
                 continue;
             };
+
             // The window may have several generations of the name. The channel must be one of them.
             let known = self.window.iter().filter_map(|state| Some(state.channels.get(name)?.generation));
             let checked = known.collect::<BTreeSet<_>>().into_iter().rev().map(|generation| {
@@ -163,11 +166,13 @@ impl<'a> Expected<'a> {
                 found.push(format!("channel {name} must not be there"));
                 continue;
             };
+
             found.extend(violations);
             for (partition, log) in &channel.logs {
                 ends.insert(LogId { generation, partition: *partition }, log.end);
             }
         }
+
         if !self.is_excused {
             let facts = self.window.iter().chain([&observed.state]).flat_map(|state| state.facts.keys());
             for fact in facts.collect::<BTreeSet<_>>() {
@@ -188,6 +193,7 @@ impl<'a> Expected<'a> {
         let has_expired = self.is_repeated && self.model.logs.values().any(|written| written.has_expired);
         let has_reason =
             self.harms().next().is_some() || has_newer_changes || has_expired || !self.has_backup;
+
         if report.complete == lacks {
             Some(format!("`complete` contradicts the rest of the result: {report:?}"))
         } else if lacks && !has_reason {
@@ -222,13 +228,15 @@ impl<'a> Expected<'a> {
     ) -> Vec<String> {
         let of_state = |state: &'a State| state.channels.get(name).filter(|it| it.generation == generation);
         let versions: Vec<Option<&Channel>> = self.window.iter().map(of_state).collect();
-        let (mut found, existing) = (Vec::new(), versions.iter().flatten());
+        let mut found = Vec::new();
+        let existing = versions.iter().flatten();
         if !self.is_excused {
             let settings = existing.clone().map(|version| &version.settings);
             found.extend(one_of(&format!("the settings of {name}"), &&channel.settings, settings));
             let partitions = existing.clone().map(|version| version.logs.len());
             found.extend(one_of(&format!("the partitions of {name}"), &channel.logs.len(), partitions));
         }
+
         for (partition, log) in &channel.logs {
             let id = LogId { generation, partition: *partition };
             let reported =
@@ -267,9 +275,11 @@ pub(super) fn check_running(
         return vec![format!("{name} must not be there")];
     };
     let expected = Expected { window: &[], harms: &[], has_backup: true, ..Expected::new(model, None) };
-    let (versions, reported) = (vec![channel.logs.get(&id.partition)], &ReportedLog::default());
+    let versions = vec![channel.logs.get(&id.partition)];
+    let reported = &ReportedLog::default();
     let check = LogCheck { expected: &expected, id, versions, written, compacted_to: 0, reported };
     let violations = check.records(log, records).into_iter().chain(check.positions(log));
+
     violations
         .map(|violation| format!("{name}/{} of the running cluster: {violation}", id.partition))
         .collect()
@@ -304,12 +314,14 @@ impl LogCheck<'_> {
                 found.entry("trimmed before, and back again").or_default().push(*offset);
             }
         }
+
         // A record that is listed as lost may have replaced older ones with its key.
         let lost_end = self.reported.lost.iter().map(|[_, end]| *end).max().unwrap_or_default();
         let end = log.end.max(first.end).max(lost_end);
-        let (known, replacing) =
-            (self.written.records.range(..end), self.written.records.range(..end.max(self.compacted_to)));
+        let known = self.written.records.range(..end);
+        let replacing = self.written.records.range(..end.max(self.compacted_to));
         let last_of_key: BTreeMap<_, _> = replacing.map(|(at, Content { key, .. })| (key, at)).collect();
+
         for (offset, record) in known.filter(|(offset, _)| !records.contains_key(offset)) {
             if self.written.is_compacted && last_of_key.get(&record.key) != Some(&offset) {
                 continue;
@@ -318,8 +330,10 @@ impl LogCheck<'_> {
                 found.entry(violation).or_default().push(*offset);
             }
         }
+
         let described = found.into_iter().map(|(kind, offsets)| {
-            let (first, last) = (offsets.first().unwrap_or(&0), offsets.last().unwrap_or(&0));
+            let first = offsets.first().unwrap_or(&0);
+            let last = offsets.last().unwrap_or(&0);
             format!("{} records from {first} to {last} are {kind}", offsets.len())
         });
         let too_long = (log.end > end_max).then(|| format!("it ends at {}, behind {end_max}", log.end));
@@ -332,10 +346,12 @@ impl LogCheck<'_> {
         let is_named = named.is_some();
         let is_lost = self.reported.lost.iter().any(|[from, to]| (*from..*to).contains(&offset));
         let removable = self.written.removable_at.range(..moments).next_back().map_or(0, |(_, below)| *below);
+
         // If a backup lists the record as lost, nothing had removed it before.
         if offset < removable && !(is_named && is_lost) {
             return None;
         }
+
         let is_harmed = harms.iter().any(|harm| {
             matches!(harm, Harm::Records { log, offsets, .. } if *log == self.id && offsets.contains(&offset))
         });
@@ -355,18 +371,21 @@ impl LogCheck<'_> {
         if self.expected.is_excused {
             return found;
         }
+
         // A position outside of the log reads the same records as one at its start or its end.
         let within =
             |(offset, metadata): &(u64, String)| ((*offset).max(log.start).min(log.end), metadata.clone());
         let readers = self.versions.iter().flatten().chain([&log]).flat_map(|log| log.positions.keys());
         let is_new = self.versions.iter().any(Option::is_none);
         let first = self.versions.iter().flatten().next().map_or(0, |first| first.start).max(log.start);
+
         for reader in readers.collect::<BTreeSet<_>>() {
             // A new log continues the commits for its name's earlier channel, which may be of any moment.
             let is_at_first = log.positions.get(reader).is_some_and(|(offset, _)| *offset <= first);
             if is_new && is_at_first && matches!(reader, Reader::Group(_)) {
                 continue;
             }
+
             let allowed = self.versions.iter().map(|version| (*version)?.positions.get(reader).map(within));
             found.extend(one_of(&format!("{reader:?}"), &log.positions.get(reader).map(within), allowed));
         }

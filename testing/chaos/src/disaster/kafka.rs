@@ -105,6 +105,7 @@ impl<'a> Transactional<'a> {
             committed_metadata: Some(metadata),
             ..Default::default()
         }];
+
         let request = wire::TxnOffsetCommitRequest {
             transactional_id: self.id.clone(),
             group_id: self.id.clone(),
@@ -113,6 +114,7 @@ impl<'a> Transactional<'a> {
             topics: vec![wire::TxnOffsetCommitRequestTopic { name: channel.to_owned(), partitions }],
             ..Default::default()
         };
+
         let read = |response: &Response| {
             let Response::TxnOffsetCommit(answer) = response else { return None };
             (answer.topics.first()?.partitions.first()?.error_code == ErrorCode::NONE).then_some(())
@@ -123,7 +125,8 @@ impl<'a> Transactional<'a> {
     }
 
     pub(super) async fn end(&mut self, committed: bool) -> Result<()> {
-        let (transactional_id, (producer_id, producer_epoch)) = (self.id.clone(), self.run);
+        let transactional_id = self.id.clone();
+        let (producer_id, producer_epoch) = self.run;
         let request = wire::EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
         let read = |response: &Response| {
             let Response::EndTxn(answer) = response else { return None };
@@ -216,6 +219,7 @@ impl Kafka {
             committed_metadata: Some(metadata),
             ..Default::default()
         }];
+
         let topics = vec![wire::OffsetCommitRequestTopic { name: channel.to_owned(), partitions }];
         let request = wire::OffsetCommitRequest { group_id: group.to_owned(), topics, ..Default::default() };
         let read = |response: &Response| {

@@ -94,7 +94,8 @@ fn record(worker: u32, number: i64) -> Content {
 
 impl Shared {
     async fn work(&self, worker: u32, mut rng: Rng) -> Result<()> {
-        let (mut plain, input) = (self.kafka.new_producer().await?, Partition(OUTPUTS + worker));
+        let mut plain = self.kafka.new_producer().await?;
+        let input = Partition(OUTPUTS + worker);
         let mut producer = Transactional::new(&self.kafka, name_of(worker)).await?;
         for number in (1..).take_while(|_| !self.is_over.get()) {
             let offset = self.kafka.produce(&mut plain, CHANNEL, input, &[record(worker, number)]).await?;
@@ -103,6 +104,7 @@ impl Shared {
             for output in (0..OUTPUTS).map(Partition) {
                 producer.write(CHANNEL, output, record(worker, number)).await?;
             }
+
             producer.stage(CHANNEL, input, offset, number.to_string()).await?;
             let commits = rng.u8(..4) > 0;
             producer.end(commits).await?;
@@ -139,6 +141,7 @@ impl World<'_> {
             backups: Cell::new(0),
             is_over: Cell::new(false),
         };
+
         let [a, b, c, d] = [0, 1, 2, 3].map(|worker| Box::pin(shared.work(worker, self.rng.fork())));
         let (backups, ..) = tokio::try_join!(Box::pin(self.back_up_ledger(&shared)), a, b, c, d)?;
         Ok(Ledger { entries: shared.entries.take(), backups, log })
@@ -152,6 +155,7 @@ impl World<'_> {
                 let stalled = Transactional::new(&shared.kafka, name_of(WORKERS)).await?;
                 stalled.write(CHANNEL, Partition(0), record(WORKERS, 1)).await?;
             }
+
             shared.backups.set(number);
             let name = format!("ledger-{number}");
             let command = self.begin_backup(&["--name", &name, "--wait-seconds", "60"])?;
@@ -160,6 +164,7 @@ impl World<'_> {
                 tokio::time::sleep(Duration::from_millis(self.rng.u64(..300))).await;
                 self.take(Step::Restart).await?;
             }
+
             let ran = self.end_backup(command).await?;
             self.history.note(&format!("{name}, during transactions: {}", ran.text()));
             match ran.code {
@@ -168,6 +173,7 @@ impl World<'_> {
                 _ => return Err(ran.failed_backup()),
             }
         }
+
         shared.is_over.set(true);
         Ok(backups)
     }
@@ -185,6 +191,7 @@ impl World<'_> {
             self.history.count("backups with whole transactions");
             ensure_none(ledger.check(&found, Some(backup)))?;
         }
+
         let mut objects = lost.store.objects(&lost.name);
         objects.retain(|object| object.records.as_ref().is_some_and(|(log, _)| *log == ledger.log));
         if let Some(object) = self.rng.choice(objects).filter(|_| self.rng.bool()) {
@@ -192,6 +199,7 @@ impl World<'_> {
             self.history.count("ledgers with a lost object");
             lost.store.harm(&lost.name, &object, Damage::Lost)?;
         }
+
         let (report, found) = self.restore_once(lost, None, false).await?;
         if report.transactions.as_ref().is_none_or(|ended| ended.may_be_torn.is_none()) {
             return Err(ChaosError::broken(format!("the restore of the newest ledger says {report:?}")));
@@ -207,15 +215,18 @@ impl World<'_> {
         is_all: bool,
     ) -> Result<(Report, Vec<WorkerResults>)> {
         let channel = if is_all { CHANNEL.to_owned() } else { format!("copy-{}", self.unique()) };
-        let (url, backup) = (lost.store.url(), backup.map(|number| format!("ledger-{number}")));
+        let url = lost.store.url();
+        let backup = backup.map(|number| format!("ledger-{number}"));
         let lost_at = lost.time_flag();
         let mut arguments = vec!["restore", "--from", &url, "--cluster", &lost.name, &lost_at];
         arguments.extend(backup.iter().flat_map(|name| ["--backup", name]));
         arguments.extend(["--channel", CHANNEL, "--as", &channel].into_iter().filter(|_| !is_all));
+
         // In other channels, retention could remove records between two attempts.
         if !is_all && self.rng.u8(..3) == 0 {
             self.interrupt_restore(&arguments).await?;
         }
+
         let ran = self.site.run(&arguments).await?;
         self.history.note(&format!("{}: {}", arguments.join(" "), ran.text()));
         let report = ran.json().ok_or_else(|| ChaosError::broken(format!("a restore has {}", ran.text())))?;
@@ -225,10 +236,12 @@ impl World<'_> {
     /// Also returns the records of the transaction that stayed open. Fails if one is still open.
     async fn read_ledger(&self, channel: &str) -> Result<Vec<WorkerResults>> {
         let info = retry("knows the ledger", async || self.site.client.channel(channel).await).await?;
-        let (mut outputs, mut found) = (Vec::new(), Vec::new());
+        let mut outputs = Vec::new();
+        let mut found = Vec::new();
         for partition in info.partitions.iter().take(index(OUTPUTS)) {
             outputs.push(self.site.read_log(channel, partition.log).await?.1);
         }
+
         for worker in 0..=WORKERS {
             let key = record(worker, 0).key;
             let outputs = outputs.iter().map(|records| {
@@ -252,6 +265,7 @@ impl Ledger {
             if let Some(number) = outputs.iter().flatten().find(|number| !is_committed(number)) {
                 violations.push(format!("worker {worker} never committed {number}, but it is visible"));
             }
+
             let Some(backup) = backup else { continue };
             let restored = entries.get(..outputs.first().map_or(0, Vec::len)).unwrap_or(entries);
             let numbers: Vec<i64> = restored.iter().map(|entry| entry.number).collect();

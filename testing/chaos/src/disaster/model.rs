@@ -175,7 +175,8 @@ pub(super) struct Model {
 impl Model {
     /// The model of an empty cluster.
     pub(super) fn new() -> Self {
-        let (now, moments) = (State::default(), vec![State::default()]);
+        let now = State::default();
+        let moments = vec![State::default()];
         Self { now, moments, logs: BTreeMap::new(), backups: Vec::new(), harms: Vec::new() }
     }
 
@@ -192,6 +193,7 @@ impl Model {
                 number(RETENTION_BYTES).map(Limit::Bytes),
                 number(RETENTION_MS).map(Limit::Milliseconds),
             ];
+
             for (partition, log) in &channel.logs {
                 let written = self.logs.entry(channel.log_id(*partition)).or_default();
                 written.retention.send(log.end, now);
@@ -204,6 +206,7 @@ impl Model {
                 written.is_compacted |= policy.contains("compact");
             }
         }
+
         if self.moments.last() != Some(&self.now) {
             self.moments.push(self.now.clone());
         }

@@ -72,13 +72,16 @@ impl World<'_> {
     /// One clock is wrong, and a record arrives while another node is down. The clock may stay wrong.
     pub(super) async fn wrong_clock(&mut self) -> Result<()> {
         let (channel, log) = self.fresh_log(None, &[(RETENTION_MS, "3600000")]).await?;
-        let (mut nodes, mut producer) = (self.site.nodes.clone(), self.site.kafka.new_producer().await?);
+        let mut nodes = self.site.nodes.clone();
+        let mut producer = self.site.kafka.new_producer().await?;
         self.rng.shuffle(&mut nodes);
+
         let &[wrong, down, ..] = nodes.as_slice() else { return Ok(()) };
         self.shift_clocks(&[wrong], Feature::WrongClock)?;
         self.history.note(&format!("kill node {down}, and append to {channel}"));
         self.site.cluster.end(&[down], ProcessSignal::Kill).await?;
         sleep(Duration::from_millis(self.rng.u64(1000..6000))).await;
+
         let records = [self.new_record(&channel)];
         self.model.append(log, &records);
         let kafka = self.site.kafka.clone();
@@ -87,6 +90,7 @@ impl World<'_> {
             sleep(Duration::from_secs(1)).await;
             self.site.resume(&[down]).await
         };
+
         tokio::try_join!(kafka.produce(&mut producer, &channel, log.partition, &records), restart)?;
         self.pause().await;
         self.read_all().await?;
@@ -100,6 +104,7 @@ impl World<'_> {
         if self.rng.bool() {
             self.append_to(&channel, log).await?;
         }
+
         self.shift_clocks(&self.site.nodes.clone(), Feature::ClockJump)?;
         self.pause().await;
         self.append_to(&channel, log).await?;
@@ -114,6 +119,7 @@ impl World<'_> {
         self.rng.shuffle(&mut nodes);
         nodes.truncate(nodes.len() / 2);
         self.site.settle().await?;
+
         let before = self.incarnations().await?;
         self.history.note(&format!("BOOT {nodes:?} without their volumes"));
         self.history.used(Feature::MissingVolume);
@@ -121,6 +127,7 @@ impl World<'_> {
         nodes.iter().try_for_each(|node| self.site.cluster.start_without_volumes(*node))?;
         sleep(WITHOUT_VOLUME).await;
         self.site.cluster.end(&nodes, ProcessSignal::Kill).await?;
+
         let after = self.incarnations().await?;
         for node in &nodes {
             if before.get(node) == after.get(node) {
@@ -131,6 +138,7 @@ impl World<'_> {
                 self.history.count("empty nodes that replaced their volumes");
             }
         }
+
         self.site.resume(&nodes).await?;
         self.site.settle().await?;
         self.read_all().await
@@ -151,6 +159,7 @@ impl World<'_> {
         self.site.settle().await?;
         let (channel, log) = self.fresh_log(None, &[]).await?;
         self.append_batch(&channel, log, 10).await?;
+
         // After a restart, a node has to read the segment to seal it. Otherwise only its upload finds the damage.
         if self.rng.u8(..4) > 0 {
             self.history.note("restart all nodes");
@@ -159,6 +168,7 @@ impl World<'_> {
             self.site.resume(&nodes).await?;
             sleep(LEADERS_MOVED).await;
         }
+
         let node = self.leader_of(&channel, 0).await?;
         if self.site.cluster.damage_record(node, log)? {
             self.history.note(&format!("DAMAGE a record of {channel} on node {node}"));
@@ -174,6 +184,7 @@ impl World<'_> {
         self.site.settle().await?;
         let (channel, log) = self.fresh_log(Some(1), &[]).await?;
         self.append_to(&channel, log).await?;
+
         let node = self.leader_of(&channel, 0).await?;
         for info in
             retry("lists its channels", async || self.site.client.metadata(None).await).await?.channels
@@ -182,6 +193,7 @@ impl World<'_> {
                 self.delete(&info.name).await?;
             }
         }
+
         self.delete(&channel).await?;
         self.history.note(&format!("KILL node {node} for a backup"));
         self.history.used(Feature::NodeDown);

@@ -26,18 +26,22 @@ impl Site {
                 logs.insert(id.partition, log);
                 observed.records.insert(id, records);
             }
+
             let settings = self.settings(&name).await?;
             observed.state.channels.insert(name, Channel { generation, settings, logs });
         }
+
         let facts = &mut observed.state.facts;
         for prefix in PREFIXES {
             let defaults = self.settings(&format!("{prefix}*")).await?;
             facts.extend(defaults.into_iter().map(|(name, value)| (Fact::Default(prefix, name), value)));
         }
+
         for acl in retry("lists its permissions", async || self.client.admin().acls().await).await? {
             let fact = Fact::Rule(acl.key());
             facts.insert(fact, Operation::list_text(&acl.operations));
         }
+
         for user in retry("lists its users", async || self.client.admin().users().await).await? {
             let mut accepted = "no known password";
             for (_, password) in passwords.iter().filter(|(of, _)| *of == user) {
@@ -79,7 +83,9 @@ impl Site {
         let end = self.client.offset_at(channel, id, OffsetSpec::Latest).await.map_err(text)?;
         let options = ConsumerOptions { max_wait: Duration::from_secs(2), ..ConsumerOptions::default() };
         let consumer = self.client.consumer(channel, id.partition.get(), Start::Offset(start), options);
-        let (mut consumer, mut records) = (consumer.await.map_err(text)?, Records::new());
+        let mut consumer = consumer.await.map_err(text)?;
+        let mut records = Records::new();
+
         while consumer.position() < end {
             let before: Offset = consumer.position();
             for record in consumer.poll().await.map_err(text)?.records {
@@ -91,11 +97,13 @@ impl Site {
                 return Err(format!("a consumer stays at offset {before}, and the log ends at {end}"));
             }
         }
+
         let cursors = self.client.cursors(channel, id).await.map_err(text)?;
         // A cursor before the log start reads as the log start. So the two must be of the same moment.
         if self.client.offset_at(channel, id, OffsetSpec::Earliest).await.map_err(text)? != start {
             return Err("the log start keeps moving".to_owned());
         }
+
         let positions =
             cursors.into_iter().map(|at| (Reader::Cursor(at.name), (at.offset.get(), String::new())));
         Ok((Log { start: start.get(), end: end.get(), positions: positions.collect() }, records))

@@ -141,9 +141,15 @@ impl World<'_> {
         self.create(TASKS, PARTITIONS, &[("retention.finished", &removes), (SEGMENT_BYTES, TINY_BYTES)])
             .await?;
         self.create(RESULTS, PARTITIONS, &[]).await?;
-        let (client, kafka) = (self.site.client.clone(), self.site.kafka.clone());
+
+        let client = self.site.client.clone();
+        let kafka = self.site.kafka.clone();
         retry("subscribes", async || client.admin().subscribe(QUEUE, TASKS, &[]).await).await?;
-        let (logs, (end, done, is_over)) = (self.logs_of(TASKS).await?, Default::default());
+
+        let logs = self.logs_of(TASKS).await?;
+        let end = Default::default();
+        let done = Default::default();
+        let is_over = Default::default();
         let results = client.producer(RESULTS, ProducerOptions::default()).await?;
         let pipeline = Pipeline { client, kafka, results, logs, end, done, is_over };
         let operator = Box::pin(async {
@@ -156,6 +162,7 @@ impl World<'_> {
             pipeline.is_over.set(true);
             Ok::<_, ChaosError>(())
         });
+
         let [cursor, group] = [CURSOR, GROUP].map(|reader| Box::pin(pipeline.follow(reader)));
         tokio::try_join!(
             operator,
@@ -164,6 +171,7 @@ impl World<'_> {
             group,
             Box::pin(pipeline.take_jobs())
         )?;
+
         // A deleted channel keeps its master key, and these backups must do without the present one.
         self.rotate_keys().await?;
         self.delete(TASKS).await?;
@@ -172,15 +180,19 @@ impl World<'_> {
 
     pub(super) async fn restore_pipeline(&mut self, lost: &Lost) -> Result<()> {
         for backup in BACKUPS {
-            let (tasks, results) = (format!("tasks-of-{backup}"), format!("results-of-{backup}"));
+            let tasks = format!("tasks-of-{backup}");
+            let results = format!("results-of-{backup}");
             for (channel, copy) in [(TASKS, &tasks), (RESULTS, &results)] {
                 self.must_restore(lost, &["--backup", backup, "--channel", channel, "--as", copy]).await?;
             }
-            let (mut found, mut violations) = (BTreeSet::new(), Vec::new());
+
+            let mut found = BTreeSet::new();
+            let mut violations = Vec::new();
             for log in self.logs_of(&results).await? {
                 let (_, records) = self.site.read_log(&results, log).await?;
                 found.extend(records.into_values().filter_map(|record| record.value));
             }
+
             for (reader, partition, position) in self.positions_in(&tasks).await? {
                 let skipped =
                     (0..position).find(|offset| !found.contains(&result(reader, partition, *offset)));
@@ -188,6 +200,7 @@ impl World<'_> {
                     format!("{reader} is ahead of its results: at {position} in {tasks}/{partition}, without the result of {offset}")
                 }));
             }
+
             ensure_none(violations)?;
             self.history.count("backups with no reader ahead of its results");
         }
@@ -196,9 +209,11 @@ impl World<'_> {
 
     /// Where each reader continues in each partition.
     async fn positions_in(&self, tasks: &str) -> Result<Vec<(&'static str, Partition, u64)>> {
-        let (mut commits, mut positions) = (self.site.kafka.commits(GROUP).await?, Vec::new());
+        let mut commits = self.site.kafka.commits(GROUP).await?;
+        let mut positions = Vec::new();
         for queue in queues_of(&self.site.client, QUEUE, tasks).await? {
-            let ((log, _), partition) = (self.site.read_log(tasks, queue.log).await?, queue.log.partition);
+            let (log, _) = self.site.read_log(tasks, queue.log).await?;
+            let partition = queue.log.partition;
             // Retention waits for no cursor, and one below the log start reads as the log start.
             let cursor =
                 log.positions.get(&Reader::Cursor(CURSOR.to_owned())).filter(|(at, _)| *at > log.start);

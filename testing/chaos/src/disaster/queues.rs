@@ -119,10 +119,13 @@ impl Shop {
         let record = NewRecord { partition: Some(partition), ..NewRecord::value(MARKER) };
         let record = due.map_or(record.clone(), |due| record.deliver_at(TimestampMs(due)));
         let offset = self.producer.send(record).await?.await?.offset;
+
         // A worker may have been faster.
         let mut fates = self.fates.borrow_mut();
         let fate = fates.entry((partition, offset.get())).or_default();
-        (fate.appended, fate.due, fate.is_far) = (Some(self.phase.get()), due, delay_ms == Some(NEVER_MS));
+        fate.appended = Some(self.phase.get());
+        fate.due = due;
+        fate.is_far = delay_ms == Some(NEVER_MS);
         Ok(())
     }
 
@@ -163,9 +166,11 @@ impl Shop {
                 change(self.fates.borrow_mut().entry(place).or_default(), Some(self.phase.get()));
             }
         };
+
         if matches!(kind, AcknowledgeType::Accept | AcknowledgeType::Reject) {
             note(&|fate, now| (fate.ended, fate.is_rejected) = (now, kind == AcknowledgeType::Reject));
         }
+
         worker.acknowledge(jobs, kind).await?;
         if kind == AcknowledgeType::Accept {
             note(&|fate, now| fate.accepted = now);
@@ -200,6 +205,7 @@ impl Shop {
             };
             self.acknowledge(&worker, &retry("delivers a job", take).await?, kind).await?;
         }
+
         for delay in LAST_DELAYS_MS {
             self.append(rng.u32(..PARTITIONS), Some(delay)).await?;
         }
@@ -216,14 +222,18 @@ impl World<'_> {
         self.create(LETTERS, PARTITIONS, &[]).await?;
         let client = self.site.client.clone();
         let producer = client.producer(CHANNEL, ProducerOptions::default()).await?;
-        let (fates, phase, is_over) = Default::default();
+        let fates = Default::default();
+        let phase = Default::default();
+        let is_over = Default::default();
         let mut shop = Shop { client: client.clone(), producer, fates, phase, is_over };
         let configure = async || client.admin().configure_share_group(BUSY, settings(), Vec::new()).await;
+
         retry("configures a share group", configure).await?;
         retry("subscribes", async || client.admin().subscribe(BUSY, CHANNEL, &[]).await).await?;
         for partition in [0, 1, 1] {
             shop.append(partition, None).await?;
         }
+
         retry("subscribes", async || client.admin().subscribe(IDLE, CHANNEL, &[]).await).await?;
         let add = async || match client
             .admin()
@@ -233,6 +243,7 @@ impl World<'_> {
             Err(_) if client.channel(CHANNEL).await.is_ok_and(|it| it.partitions.len() > 2) => Ok(()),
             done => done,
         };
+
         retry("adds a partition", add).await?;
         let has_all = async || match client.active_channel(CHANNEL).await {
             Ok(info) if info.partitions.len() > 2 => Ok(()),
@@ -240,6 +251,7 @@ impl World<'_> {
         };
         retry("opens new logs", has_all).await?;
         shop.producer = client.producer(CHANNEL, ProducerOptions::default()).await?;
+
         let idle_starts = shop.starts(IDLE).await?;
         let [a, b] = [(); 2].map(|()| Box::pin(shop.work(self.rng.fork())));
         let supply = Box::pin(shop.supply(self.rng.fork()));
@@ -253,7 +265,8 @@ impl World<'_> {
 
     /// Returns the first unfinished offsets before each backup.
     async fn back_up_jobs(&mut self, shop: &Shop) -> Result<Vec<Vec<u64>>> {
-        let (mut all, mut starts) = (Vec::new(), shop.starts(BUSY).await?);
+        let mut all = Vec::new();
+        let mut starts = shop.starts(BUSY).await?;
         for number in 1..=BACKUPS {
             starts = shop.progress(&starts).await?;
             all.push(starts.clone());
@@ -262,6 +275,7 @@ impl World<'_> {
             self.must_back_up(&["--name", &name, "--channel", CHANNEL, "--channel", LETTERS]).await?;
             shop.phase.set(2 * number);
         }
+
         shop.is_over.set(true);
         Ok(all)
     }

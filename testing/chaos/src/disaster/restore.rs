@@ -23,7 +23,8 @@ impl World<'_> {
     pub(super) async fn restore(&mut self, lost: &mut Lost) -> Result<()> {
         let backups: Vec<_> = lost.model.backups.iter().filter(|backup| !backup.is_deleted).collect();
         let backup = self.rng.choice(backups).filter(|_| self.rng.bool()).cloned();
-        let (url, archived) = (lost.store.url(), lost.store.segments(&lost.name));
+        let url = lost.store.url();
+        let archived = lost.store.segments(&lost.name);
         if self.rng.bool() {
             self.write_early().await?;
         }
@@ -32,6 +33,7 @@ impl World<'_> {
                 self.site.ask(&["backup", "list", "--from", &url, "--cluster", &lost.name]).await?;
             ensure_none(check_list(&lost.model, &listed))?;
         }
+
         let lost_at = lost.time_flag();
         let mut arguments = vec!["restore", "--from", &url, &lost_at];
         arguments.extend(backup.iter().flat_map(|backup| ["--backup", &backup.name]));
@@ -39,18 +41,22 @@ impl World<'_> {
             self.restore_without_cluster(&arguments).await?;
             arguments.extend(["--cluster", &lost.name]);
         }
-        let (mishap, began) = (self.rng.u8(..8), Instant::now());
+
+        let mishap = self.rng.u8(..8);
+        let began = Instant::now();
         match mishap {
             0 | 1 => self.interrupt_restore(&arguments).await?,
             2 => self.restore_onto_other_records(lost, &arguments).await?,
             _ => {}
         }
+
         self.history.note(&arguments.join(" "));
         self.history.count(if backup.is_some() {
             "restores of a backup"
         } else {
             "restores of the newest state"
         });
+
         let report =
             self.result(&self.site.run(&arguments).await?, Expected::new(&lost.model, backup.as_ref()))?;
         let mut check = |observed: &Observed| {
@@ -59,6 +65,7 @@ impl World<'_> {
             expected.is_repeated = mishap <= 2;
             expected.check(&report, &self.restored_part(observed), &archived)
         };
+
         let mut observed = self.site.observe(&self.passwords).await?;
         if !check(&observed).is_empty() {
             // The node that has answered may have been behind.
@@ -66,6 +73,7 @@ impl World<'_> {
             observed = self.site.observe(&self.passwords).await?;
             ensure_none(check(&observed))?;
         }
+
         self.read_all().await?;
         self.model.adopt(observed, &lost.model, began);
         Ok(())
@@ -81,6 +89,7 @@ impl World<'_> {
                     .concat(),
             )
             .await?;
+
         let text = format!("restore {}: {} {:?}", arguments.join(" "), ran.text(), ran.json::<Report>());
         self.history.note(&text);
         if ran.code == Some(0) { Ok(()) } else { Err(ChaosError::broken(text)) }
@@ -125,11 +134,13 @@ impl World<'_> {
         let Some((name, channel)) = self.rng.choice(&lost.model.now.channels) else { return Ok(()) };
         self.history.count("restores onto a channel with other records");
         self.create(name, u32::try_from(channel.logs.len()).unwrap_or(1), &[]).await?;
+
         let mut logs = self.model.current_logs();
         logs.retain(|(channel, _)| channel == name);
         for (channel, log) in &logs {
             self.append_to(channel, *log).await?;
         }
+
         let ran = self.site.run(arguments).await?;
         self.history.note(&format!("restore onto {name}: {}", ran.text()));
         for (channel, log) in &logs {
@@ -156,6 +167,7 @@ impl World<'_> {
                 )));
             }
         };
+
         self.history.count(if report.complete {
             "restores that were complete"
         } else {

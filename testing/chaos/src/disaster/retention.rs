@@ -81,12 +81,14 @@ mod tests {
 
     #[test]
     fn a_record_may_go_only_at_its_age_and_only_while_the_limit_counts() {
-        let (began, mut log) = (Instant::now(), Retention::default());
+        let began = Instant::now();
+        let mut log = Retention::default();
         let at = |seconds| began + Duration::from_secs(seconds);
         log.set([Limit::Milliseconds(60_000)].into_iter(), at(0));
         log.send(10, at(0));
         log.send(20, at(50));
         assert_eq!([56, 60].map(|now| log.removable(at(now))), [0, 10]);
+
         log.set([Limit::Records(15)].into_iter(), at(70));
         assert_eq!(log.removable(at(500)), 10);
         log.revive();

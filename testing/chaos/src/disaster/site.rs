@@ -101,6 +101,7 @@ impl Site {
         setup.flags.push(format!("--archive-url={}", store.url()));
         setup.flags.extend(flags);
         setup.flags.extend(plan.flags().flat_map(|(_, flags)| flags).map(|flag| (*flag).to_owned()));
+
         let mut cluster = Cluster::create(&dir, &server, authority, setup)?;
         if plan.has(Feature::RaftVolume) {
             cluster.add_raft_volumes()?;
@@ -111,10 +112,13 @@ impl Site {
         if plan.has(Feature::WrongClock) || plan.has(Feature::ClockJump) {
             cluster.allow_wrong_clocks(&dir).await?;
         }
+
         let nodes: Vec<u64> = (0..nodes).collect();
         let (open, login) = nodes.iter().map(|node| cluster.kafka(*node)).collect::<Result<_>>()?;
-        let (client, kafka) = (client(&cluster.layout)?, Kafka { marker: CONTROL, open, login });
+        let client = client(&cluster.layout)?;
+        let kafka = Kafka { marker: CONTROL, open, login };
         cluster.start_all(&nodes, StartMode::Bootstrap).await?;
+
         let mut site = Self { cluster, dir, nodes, client, kafka, store, name: String::new() };
         site.name = site.ask::<Listed>(&["backup", "list"]).await?.cluster;
         Ok(site)

@@ -205,9 +205,11 @@ impl World<'_> {
         if self.producers.is_empty() {
             self.add_producer().await?;
         }
+
         // The model comes first, because the loss of the nodes may interrupt the request.
         let base = self.model.append(log, &records);
         self.history.note(&format!("append {} records to {channel} ({log}) at {base}", records.len()));
+
         let chosen = self.rng.usize(..self.producers.len());
         let mut acknowledged = self.send(chosen, channel, log, &records).await?;
         if acknowledged.is_none() {
@@ -238,7 +240,8 @@ impl World<'_> {
     /// A record with one of a few keys. One in twelve is a tombstone.
     pub(super) fn new_record(&mut self, channel: &str) -> Content {
         let number = self.unique();
-        let (key, marker) = (self.rng.u8(..12), self.site.kafka.marker);
+        let key = self.rng.u8(..12);
+        let marker = self.site.kafka.marker;
         // Most keys have no marker, so encrypted records replace plain ones.
         let key = Some(Bytes::from(format!("key-{key}{}", if key < 3 { marker } else { "" })));
         let value = format!("{channel}-{number:06} ").repeat(self.rng.usize(1..140)) + marker;
@@ -277,9 +280,11 @@ impl World<'_> {
         self.history.note(&format!(
             "create {name} with {partitions} partitions, {replicas:?} replicas and {settings:?}"
         ));
+
         let settings: Vec<(String, String)> =
             settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let (client, known) = (&self.site.client, self.model.logs.keys().map(|log| log.generation).max());
+        let client = &self.site.client;
+        let known = self.model.logs.keys().map(|log| log.generation).max();
         let generation = retry("creates a channel", async || {
             let new = NewChannel { name: name.to_owned(), partitions, replicas, segment_bytes: None };
             let options = ChannelOptions { settings: settings.clone(), ..ChannelOptions::default() };
@@ -293,6 +298,7 @@ impl World<'_> {
             }
         })
         .await?;
+
         let channel = Channel { generation, settings: settings.into_iter().collect(), logs: BTreeMap::new() };
         self.model.now.channels.insert(name.to_owned(), channel);
         self.learn_logs(name, partitions).await
@@ -309,6 +315,7 @@ impl World<'_> {
             if is_new && info.state == ChannelState::Active { Ok(info) } else { Err(format!("{info:?}")) }
         })
         .await?;
+
         for id in info.partitions.iter().map(|partition| partition.log).skip(channel.logs.len()) {
             let (log, records) = self.site.read_log(name, id).await?;
             if !records.is_empty() {
@@ -316,6 +323,7 @@ impl World<'_> {
             }
             channel.logs.insert(id.partition, log);
         }
+
         self.model.record_moment();
         Ok(())
     }
@@ -324,6 +332,7 @@ impl World<'_> {
         let Some(channel) = self.model.now.channels.remove(name) else { return Ok(()) };
         self.history.used(Feature::Deletions);
         self.history.note(&format!("delete {name}"));
+
         let client = &self.site.client;
         retry("deletes a channel", async || {
             match client.admin().delete_channel(name, Some(channel.generation)).await {
@@ -344,7 +353,9 @@ impl World<'_> {
         let count = self.model.now.channels.get(name).map(|channel| channel.logs.len() + 1);
         let Some(count) = count.filter(|count| *count <= PARTITIONS_MAX) else { return Ok(()) };
         self.history.note(&format!("give {name} {count} partitions"));
-        let (client, partitions) = (&self.site.client, u32::try_from(count).unwrap_or_default());
+
+        let client = &self.site.client;
+        let partitions = u32::try_from(count).unwrap_or_default();
         retry("adds a partition", async || {
             match client.admin().configure_channel(name, Some(partitions), Vec::new(), Vec::new()).await {
                 Err(_) if client.channel(name).await.is_ok_and(|it| it.partitions.len() == count) => Ok(()),
@@ -367,10 +378,11 @@ impl World<'_> {
 
     /// Sets a default, or resets it if the prefix has it.
     async fn set_default(&mut self) -> Result<()> {
-        let (prefix, settings) =
-            (self.rng.choice(PREFIXES).unwrap_or_default(), self.plan.settings(&mut self.rng));
+        let prefix = self.rng.choice(PREFIXES).unwrap_or_default();
+        let settings = self.plan.settings(&mut self.rng);
         let Some((setting, value)) = self.rng.choice(settings) else { return Ok(()) };
-        let (facts, fact) = (&mut self.model.now.facts, Fact::Default(prefix, setting.to_owned()));
+        let facts = &mut self.model.now.facts;
+        let fact = Fact::Default(prefix, setting.to_owned());
         let value = facts.remove(&fact).is_none().then(|| value.to_owned());
         facts.extend(value.clone().map(|value| (fact, value)));
         self.set(&format!("{prefix}*"), setting, value).await
@@ -398,6 +410,7 @@ impl World<'_> {
         if self.model.logs.get(&log).is_some_and(|written| written.is_compacted) {
             return Ok(());
         }
+
         let to = self.random_offset(log).min(self.random_offset(log));
         self.history.used(Feature::Trims);
         self.history.note(&format!("trim {channel} ({log}) to {to}"));
@@ -413,12 +426,14 @@ impl World<'_> {
         let offset = Some(self.random_offset(log)).filter(|_| self.rng.u8(..5) > 0);
         self.history.used(Feature::Cursors);
         self.history.note(&format!("set the cursor {name} of {channel} ({log}) to {offset:?}"));
+
         let client = &self.site.client;
         retry("sets a cursor", async || match offset {
             Some(offset) => client.set_cursor(channel, log, name, Offset(offset)).await,
             None => client.delete_cursor(channel, log, name).await,
         })
         .await?;
+
         if let Some(log) = self.model.log_mut(log) {
             let reader = Reader::Cursor(name.to_owned());
             log.positions.remove(&reader);
@@ -429,7 +444,8 @@ impl World<'_> {
 
     async fn commit(&mut self, channel: &str, log: LogId) -> Result<()> {
         let group = self.rng.choice(GROUPS).unwrap_or_default();
-        let (offset, metadata) = (self.random_offset(log), format!("note-{}", self.unique()));
+        let offset = self.random_offset(log);
+        let metadata = format!("note-{}", self.unique());
         self.history.used(Feature::Commits);
         self.history.note(&format!("commit ({offset}, {metadata:?}) for {group} in {channel} ({log})"));
         self.site.kafka.commit(group, channel, log.partition, offset, metadata.clone()).await?;
@@ -452,6 +468,7 @@ impl World<'_> {
             self.model.now.facts.retain(|fact, _| !is_of_user(fact));
             return retry("removes a user", async || self.site.client.admin().remove_user(user).await).await;
         }
+
         let password = format!("password-{}", self.unique());
         self.history.used(Feature::Access);
         self.history.note(&format!("give the user {user} the {password}"));
@@ -471,6 +488,7 @@ impl World<'_> {
         let is_new = self.model.now.facts.remove(&fact).is_none();
         self.history.note(&format!("{} {fact:?}", if is_new { "add" } else { "withdraw" }));
         self.model.now.facts.extend(is_new.then(|| (fact, Operation::list_text(&acl.operations))));
+
         let client = &self.site.client;
         retry("changes a permission", async || {
             if is_new {
@@ -494,9 +512,11 @@ impl World<'_> {
         if self.model.may_lack_records(id) || !self.site.store.is_available() {
             return Ok(());
         }
+
         self.history.note(&format!("read {channel} ({id})"));
         let (log, records) = self.site.read_log(channel, id).await?;
         self.model.record_moment();
+
         let written =
             self.model.logs.get(&id).map_or(0, |written| written.records.range(log.start..).count());
         if records.len() < written {

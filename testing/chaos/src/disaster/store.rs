@@ -116,7 +116,8 @@ fn harm(path: &Path, damage: Damage) -> io::Result<()> {
         Damage::Cut => file.set_len(len / 2),
         Damage::Flipped(_) if len == 0 => Ok(()),
         Damage::Flipped(thousandths) => {
-            let (mut byte, position) = ([0], len * thousandths / 1000);
+            let mut byte = [0];
+            let position = len * thousandths / 1000;
             file.read_exact_at(&mut byte, position)?;
             file.write_all_at(&byte.map(|byte| byte ^ 1), position)
         }
@@ -141,6 +142,7 @@ fn segment(name: &str) -> Option<(LogId, Range<u64>)> {
 /// Reads `<generation>/<partition>/<number>-<number>…`.
 fn log_and_numbers(name: &str) -> Option<(LogId, impl Iterator<Item = u64>)> {
     let mut numbers = name.split(['/', '-']).map_while(|part| part.parse::<u64>().ok());
-    let (generation, partition) = (Generation(numbers.next()?), Partition(numbers.next()?.try_into().ok()?));
+    let generation = Generation(numbers.next()?);
+    let partition = Partition(numbers.next()?.try_into().ok()?);
     Some((LogId { generation, partition }, numbers))
 }

@@ -73,13 +73,16 @@ impl Ground {
             .choice([1, 1, 1, 1, 3, 3, 3, 3, 3, 5])
             .filter(|_| number <= LOSSES || rng.bool())
             .unwrap_or(1);
+
         // The cluster with the load needs a second link that is not slow.
         let nodes =
             if number == LOSSES && self.plan.has(Feature::SlowLink) { u64::max(nodes, 3) } else { nodes };
-        let (groups, url) = (rng.u64(2..=3), store.url());
+        let groups = rng.u64(2..=3);
+        let url = store.url();
         history.note(&format!(
             "start cluster-{number} with {nodes} nodes, {groups} groups and the archive {url}"
         ));
+
         let place = RunFlags { dir: self.place.dir.join(format!("cluster-{number}")), ..self.place.clone() };
         let flags = self.key_flag.iter().cloned().chain([format!("--raft-data-groups={groups}")]).collect();
         Site::start(place, nodes, flags, &self.plan, self.ports.clone(), &self.authority, store).await
@@ -133,6 +136,7 @@ impl<'a> World<'a> {
         history.note(&format!("{plan:?}"));
         history.features.extend(plan.flags().map(|(feature, _)| feature));
         history.features.extend(Some(Feature::RaftVolume).filter(|feature| plan.has(*feature)));
+
         let mut ground = Ground {
             place: place.clone(),
             ports,
@@ -140,8 +144,11 @@ impl<'a> World<'a> {
             key_flag: keys.as_ref().map(KeyFile::flag),
             authority: new_authority(&mut rng)?,
         };
+
         let site = ground.start(0, ground.new_store(0)?, &mut rng, history).await?;
-        let (producers, producer_ids, passwords) = Default::default();
+        let producers = Default::default();
+        let producer_ids = Default::default();
+        let passwords = Default::default();
         let mut world = Self {
             rng,
             plan,
@@ -154,6 +161,7 @@ impl<'a> World<'a> {
             keys,
             serial: 0,
         };
+
         let outcome = Box::pin(world.lose_and_restore(&mut ground)).await;
         // A node that has exited by itself explains other violations.
         world.site.kill().await.and(outcome).and_then(|()| world.search_marker())
@@ -164,14 +172,17 @@ impl<'a> World<'a> {
             let quota = ["quota", "set", "--client-id", "disaster", "--produce", "256KiB"];
             self.site.ask::<serde_json::Value>(&quota).await?;
         }
+
         for step in [Step::SetDefault, Step::Create, Step::Create, Step::Append] {
             self.take(step).await?;
         }
+
         for number in 1..=LOSSES {
             self.take_steps().await?;
             self.lose().await?;
             let mut lost = self.replace(ground, number).await?;
             Box::pin(self.restore(&mut lost)).await?;
+
             // A new producer first, so that it can collide with an old one.
             self.add_producer().await?;
             for (channel, log) in self.model.current_logs() {
@@ -188,7 +199,9 @@ impl<'a> World<'a> {
             let node = Vec::from_iter(self.rng.choice(self.site.nodes.clone()));
             self.shift_clocks(&node, Feature::WrongClock)?;
         }
-        let (mut jobs, mut ledger) = (None, None);
+
+        let mut jobs = None;
+        let mut ledger = None;
         if self.uses(Feature::Pipeline) {
             Box::pin(self.run_pipeline()).await?;
         }
@@ -200,20 +213,25 @@ impl<'a> World<'a> {
         } else {
             self.must_back_up(&["--name", "last"]).await?;
         }
+
         if !self.plan.has(Feature::Pipeline) {
             self.rotate_keys().await?;
         }
+
         self.retire_keys().await?;
         self.history.note("LOSE ALL NODES");
         self.site.kill().await?;
+
         let lost = self.replace(ground, LOSSES + 1).await?;
         match ledger {
             Some(ledger) => Box::pin(self.restore_ledger(&ledger, &lost)).await?,
             None => self.must_restore(&lost, &["--backup", "last"]).await?,
         }
+
         if self.plan.has(Feature::Pipeline) {
             Box::pin(self.restore_pipeline(&lost)).await?;
         }
+
         let Some(jobs) = jobs else { return Ok(()) };
         Box::pin(self.restore_jobs(&jobs, &lost)).await
     }
@@ -232,6 +250,7 @@ impl<'a> World<'a> {
             if self.plan.has(Feature::Compaction) && self.rng.bool() { Step::Compact } else { Step::Pause };
         steps.insert(self.rng.usize(..count / 2), wait);
         steps.insert(self.rng.usize(count / 2..=count), Step::Pause);
+
         for (fault, step, nodes) in FAULTS {
             if self.plan.has(fault)
                 && self.site.nodes.len() >= nodes
@@ -240,12 +259,14 @@ impl<'a> World<'a> {
                 steps.insert(self.rng.usize(count / 4..=count), step);
             }
         }
+
         if self.keys.is_some() {
             steps.insert(self.rng.usize(count / 2..=count), Step::RotateKeys);
             if self.site.kafka.marker == CONTROL {
                 steps.insert(self.rng.usize(..count / 3), Step::EnableKeys);
             }
         }
+
         for step in steps {
             self.take(step).await?;
         }
@@ -264,6 +285,7 @@ impl<'a> World<'a> {
             }
             _ => {}
         }
+
         self.history.note("LOSE ALL NODES");
         self.site.kill().await?;
         self.site.store.set_available(true)
@@ -271,7 +293,8 @@ impl<'a> World<'a> {
 
     /// Starts the next cluster, with the old certificates or new ones.
     async fn replace(&mut self, ground: &mut Ground, number: u64) -> Result<Lost> {
-        let (mut store, at) = (self.site.store.clone(), Instant::now());
+        let mut store = self.site.store.clone();
+        let at = Instant::now();
         if self.rng.bool() {
             self.history.note("keep the certificates");
             self.history.count("new clusters with the old certificates");
@@ -282,6 +305,7 @@ impl<'a> World<'a> {
                 store = ground.new_store(number)?;
             }
         }
+
         let site = ground.start(number, store, &mut self.rng, self.history).await?;
         let Site { store, name, .. } = std::mem::replace(&mut self.site, site);
         self.enable_keys().await?;

@@ -71,7 +71,8 @@ impl Disk {
     pub(crate) fn mount(folder: &Path, seed: u64) -> Result<Self, MountError> {
         let failed = |source| MountError { path: folder.to_owned(), source };
         std::fs::create_dir_all(folder).map_err(failed)?;
-        let (disk, sync) = (SimDisk::new(seed), Arc::default());
+        let disk = SimDisk::new(seed);
+        let sync = Arc::default();
         let session = start(&disk, &sync, folder).map_err(failed)?;
         Ok(Self { folder: folder.to_owned(), disk, sync, session: Some(session) })
     }
@@ -307,6 +308,7 @@ impl Filesystem for Served {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
+
         let renamed = text(name).and_then(|name| {
             let to = (newparent.0, text(newname)?);
             self.tree().rename((parent.0, name), to)
@@ -375,6 +377,7 @@ impl Filesystem for Served {
         if wait > 0 {
             std::thread::sleep(Duration::from_micros(wait));
         }
+
         let tree = self.tree();
         done(if self.sync.skipped.load(Ordering::Relaxed) { Ok(()) } else { tree.sync(ino.0) }, reply);
     }
@@ -397,6 +400,7 @@ impl Filesystem for Served {
             EntryKind::Directory => (FileType::Directory, entry.name.as_str()),
             EntryKind::File | EntryKind::Other => (FileType::RegularFile, entry.name.as_str()),
         });
+
         for (next, (kind, name)) in (1..).zip(own.into_iter().chain(listed)) {
             // The kernel gets inode numbers from lookups. It does not use the numbers in this list.
             if next > offset && reply.add(INodeNo(ROOT), next, kind, name) {

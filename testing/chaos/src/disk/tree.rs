@@ -83,6 +83,7 @@ impl Tree {
                 return Err(ErrorKind::InvalidFilename.into());
             }
         }
+
         names.push("/");
         Ok(names.into_iter().rev().collect())
     }
@@ -112,6 +113,7 @@ impl Tree {
                 self.enter(directory, name, kind)
             }
         };
+
         let facts = self.facts(number)?;
         if let Some(node) = self.nodes.get_mut(&number) {
             node.lookups += 1;
@@ -120,7 +122,8 @@ impl Tree {
     }
 
     fn enter(&mut self, directory: u64, name: &str, kind: Kind) -> u64 {
-        let (number, place) = (self.next, (directory, name.to_owned()));
+        let number = self.next;
+        let place = (directory, name.to_owned());
         self.next += 1;
         self.nodes.insert(number, Node { place: Some(place.clone()), kind, lookups: 0 });
         self.places.insert(place, number);
@@ -181,6 +184,7 @@ impl Tree {
         if from == to {
             return Ok(());
         }
+
         self.unname(to.0, to.1);
         let place = (to.0, to.1.to_owned());
         if let Some(moved) = self.unname(from.0, from.1) {
@@ -274,6 +278,7 @@ mod tests {
         let (disk, mut tree) = new();
         let folder = tree.make_directory(ROOT, "raft").unwrap().number;
         tree.sync_directory(ROOT).unwrap();
+
         let kept = tree.create(folder, "1.raftlog").unwrap().number;
         tree.sync_directory(folder).unwrap();
         let lost = tree.create(folder, "2.raftlog").unwrap().number;
@@ -296,9 +301,11 @@ mod tests {
                 tree.write(file, 0, name.as_bytes()).unwrap();
                 tree.sync(file).unwrap();
             }
+
             tree.sync_directory(ROOT).unwrap();
             tree.rename((ROOT, "old"), (ROOT, "new")).unwrap();
             tree.remove_file(ROOT, "gone").unwrap();
+
             let cut = tree.look_up(ROOT, "cut").unwrap().number;
             tree.truncate(cut, 1).unwrap();
             if synced {
@@ -324,13 +331,17 @@ mod tests {
         tree.sync(file).unwrap();
         tree.sync_directory(ROOT).unwrap();
         tree.write(file, 0, &[2; 4096]).unwrap();
-        let (mut lost, mut kept, mut torn) = (0, 0, 0);
+
+        let mut lost = 0;
+        let mut kept = 0;
+        let mut torn = 0;
         for seed in 0..64 {
             let disk = disk.fork();
             disk.crash(Crash::PowerCut { seed });
             let mut tree = Tree::new(disk.storage());
             let file = tree.look_up(ROOT, "log").unwrap().number;
             let bytes = tree.read(file, 0, 4096).unwrap();
+
             match bytes.iter().filter(|byte| **byte == 2).count() {
                 0 => lost += 1,
                 4096 => kept += 1,
@@ -349,6 +360,7 @@ mod tests {
         tree.rename((folder, "x"), (ROOT, "y")).unwrap();
         assert_eq!(tree.look_up(ROOT, "y").unwrap().number, file);
         assert!(tree.look_up(folder, "x").is_err());
+
         tree.remove_file(ROOT, "y").unwrap();
         tree.write(file, 0, b"held open").unwrap();
         assert_eq!(tree.read(file, 0, 100).unwrap(), b"held open");

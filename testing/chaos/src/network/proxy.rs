@@ -55,6 +55,7 @@ impl Proxy {
         for (node, addresses) in &nodes {
             sockets.insert(*node, bind(addresses.advertised)?);
         }
+
         let shared = Arc::new(Shared {
             nodes,
             sockets,
@@ -63,6 +64,7 @@ impl Proxy {
             sent_on: AtomicU64::new(0),
             lost: AtomicU64::new(0),
         });
+
         let mut tasks = JoinSet::new();
         for node in shared.nodes.keys() {
             tasks.spawn(Arc::clone(&shared).receive(*node, rng.fork()));
@@ -99,6 +101,7 @@ impl Shared {
             let sender = self.nodes.iter().find(|(_, addresses)| addresses.own == source);
             let (Some((from, _)), Some(datagram)) = (sender, buffer.get(..len)) else { continue };
             let delay = self.rules.lock().unwrap_or_else(PoisonError::into_inner).delay(*from, to, &mut rng);
+
             match delay {
                 None => self.count_lost(),
                 Some(Duration::ZERO) => self.send(*from, to, datagram).await,
@@ -153,6 +156,7 @@ mod tests {
                 addresses.push(NodeAddresses { advertised: free, own: node.local_addr().unwrap() });
                 nodes.push(node);
             }
+
             let addresses: [NodeAddresses; 2] = addresses.try_into().unwrap();
             if let Ok(proxy) = Proxy::start((0..).zip(addresses).collect(), Rng::with_seed(1)).await {
                 return (proxy, nodes.try_into().unwrap(), addresses);
@@ -186,6 +190,7 @@ mod tests {
         unknown.send_to(b"let me in", second_addresses.advertised).await.unwrap();
         proxy.rules().set(0, 1, Rule::CUT);
         first.send_to(b"lost", second_addresses.advertised).await.unwrap();
+
         // The proxy handles datagrams in order, so when the count is reached, it has handled both.
         eventually_async("the dropped datagram", async || proxy.counts() == (0, 1)).await;
         proxy.rules().set(0, 1, Rule { delay: Duration::from_millis(5), ..Rule::default() });

@@ -32,7 +32,8 @@ pub(crate) struct Relay {
 impl Relay {
     /// Listens on the advertised address. Must be called inside a tokio runtime.
     pub(crate) fn start(NodeAddresses { advertised, own }: NodeAddresses) -> io::Result<Self> {
-        let ((delay, delays), mut task) = (watch::channel(Duration::ZERO), JoinSet::new());
+        let (delay, delays) = watch::channel(Duration::ZERO);
+        let mut task = JoinSet::new();
         task.spawn(listen(Arc::new(bind(advertised)?), own, delays));
         Ok(Self { delay, task })
     }
@@ -49,7 +50,8 @@ impl Relay {
 }
 
 async fn listen(front: Arc<UdpSocket>, node: SocketAddr, delay: watch::Receiver<Duration>) {
-    let (mut buffer, mut clients) = (vec![0; DATAGRAM_BYTES], BTreeMap::<_, mpsc::Sender<Arrived>>::new());
+    let mut buffer = vec![0; DATAGRAM_BYTES];
+    let mut clients = BTreeMap::<_, mpsc::Sender<Arrived>>::new();
     loop {
         let Ok((len, client)) = front.recv_from(&mut buffer).await else { continue };
         clients.retain(|_, queue| !queue.is_closed());
@@ -80,12 +82,14 @@ async fn carry(
             drop(back.send_to(&datagram, node).await);
         }
     };
+
     let answer = async {
         let mut buffer = vec![0; DATAGRAM_BYTES];
         while let (Ok((len, _)), Some(front)) = (back.recv_from(&mut buffer).await, front.upgrade()) {
             drop(front.send_to(buffer.get(..len).unwrap_or_default(), client).await);
         }
     };
+
     tokio::select! {
         () = forward => {}
         () = answer => {}

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn a_cut_in_one_direction_leaves_the_other() {
-        let (mut rules, mut rng) = (Rules::default(), Rng::with_seed(1));
+        let mut rules = Rules::default();
+        let mut rng = Rng::with_seed(1);
         rules.set(0, 1, Rule::CUT);
         assert_eq!(rules.delay(0, 1, &mut rng), None);
         assert_eq!(rules.delay(1, 0, &mut rng), Some(Duration::ZERO));
@@ -57,7 +58,8 @@ mod tests {
 
     #[test]
     fn a_cut_lasts_until_the_network_is_healed() {
-        let (mut rules, mut rng) = (Rules::default(), Rng::with_seed(1));
+        let mut rules = Rules::default();
+        let mut rng = Rng::with_seed(1);
         rules.set(1, 0, Rule::CUT);
         assert!((0..100).all(|_| rules.delay(1, 0, &mut rng).is_none()));
         rules.heal();
@@ -66,7 +68,8 @@ mod tests {
 
     #[test]
     fn a_rule_drops_its_percentage_and_delays_the_rest() {
-        let (mut rules, mut rng) = (Rules::default(), Rng::with_seed(1));
+        let mut rules = Rules::default();
+        let mut rng = Rng::with_seed(1);
         let delay = Duration::from_millis(30);
         rules.set(0, 1, Rule { loss_percent: 20, delay });
         let fates: Vec<_> = (0..1000).map(|_| rules.delay(0, 1, &mut rng)).collect();

@@ -31,7 +31,9 @@ pub(crate) async fn run(
         create(&client, &name).await?;
         fill(&client, &name, bytes / CHANNELS, number + 1).await?;
     }
-    let (mut ready_ms, mut resident) = (Vec::new(), Vec::new());
+
+    let mut ready_ms = Vec::new();
+    let mut resident = Vec::new();
     for round in 0..rounds {
         progress.set_message(format!("restart after a kill, {round} of {}", rounds));
         // Write records that no checkpoint contains, so that the node has to find the end of the
@@ -43,6 +45,7 @@ pub(crate) async fn run(
         ready_ms.push(milliseconds(began.elapsed()));
         resident.push(resident_mib(cluster.process(0)));
     }
+
     let held = segments(&cluster.layout.data_dir(0).join("logs"))?;
     cluster.end(&[0], ProcessSignal::Kill).await?;
     let is_good = rounds > 0 && ready_ms.iter().all(|ms| *ms <= READY_MS_MAX);

@@ -67,15 +67,18 @@ pub(crate) async fn run(
         client.admin().delete_channel(name, None).await?;
         logs.push((create(&client, name).await?, fill(&client, name, SMALL_BYTES, 3).await?));
     }
+
     let end = fill(&client, LARGE, bytes, 4).await?;
     logs.push((client.log(LARGE, 0).await?, end));
 
     bar.set_message("restarted: catching up");
     let [ours, theirs] = [AWAY, 0].map(|node| cluster.layout.data_dir(node).join("logs"));
     let lacked = lacking(&segments(&ours)?, &segments(&theirs)?);
-    let (resident_before, began) = (watch(&cluster), Instant::now());
+    let resident_before = watch(&cluster);
+    let began = Instant::now();
     let mut resident_most = resident_before.clone();
     cluster.start(AWAY, StartMode::Resume)?;
+
     let since_start = |()| rounded(began.elapsed().as_secs_f64(), 1);
     let whole = async { have(&cluster, &client, AWAY, &logs, &mut resident_most).await.map(since_start) };
     let ready = wait::until("the follower is ready", CATCH_UP, LOOK_EVERY, async || {
@@ -90,6 +93,7 @@ pub(crate) async fn run(
     let mut checked = Checked::default();
     let kept = logs_of(&client.metadata(None).await?.channels);
     cluster.stop_all().await?;
+
     let copy_seconds = copy(&theirs, &place.dir.join("copied"), lacked)?;
     checked.files(&kept, |node| cluster.layout.data_dir(node))?;
     let violations = [checked.violations, cluster.ended().to_vec()].concat();
@@ -117,11 +121,13 @@ pub(crate) async fn run(
 fn copy(logs: &Path, to: &Path, bytes: u64) -> Result<f64> {
     let failed = |source| failed(to, "copy segments into it")(source);
     std::fs::create_dir_all(to).map_err(failed)?;
-    let (began, mut copied) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut copied = 0;
     for (number, place) in segments(logs)?.into_keys().enumerate() {
         if copied >= bytes {
             break;
         }
+
         let copy = to.join(number.to_string());
         copied += std::fs::copy(logs.join(place), &copy).map_err(failed)?;
         std::fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(failed)?;
@@ -148,6 +154,7 @@ async fn have(
             for (most, now) in most.iter_mut().zip(watch(cluster)) {
                 *most = now.max(*most);
             }
+
             let theirs = client.admin().chain_at(NodeId(0), log, end).await.ok();
             let ours = client.admin().chain_at(NodeId(node), log, end).await.ok();
             if ours.is_none() || ours != theirs {

@@ -63,11 +63,13 @@ fn error_kind<T>(result: io::Result<T>) -> Option<ErrorKind> {
 }
 
 fn a_power_cut_keeps_synced_bytes_and_lengths(disk: &dyn Disk, dir: &Path) {
-    let (grown, cut) = (dir.join("grown"), dir.join("cut"));
+    let grown = dir.join("grown");
+    let cut = dir.join("cut");
     let file = create(disk, &cut, 9_000);
     file.truncate(5_000).unwrap();
     file.sync().unwrap();
     drop(file);
+
     let file = create(disk, &grown, 100);
     file.write_at(Position(50), &[&[7; 9_000]]).unwrap();
     file.sync().unwrap();
@@ -82,10 +84,12 @@ fn a_power_cut_keeps_synced_bytes_and_lengths(disk: &dyn Disk, dir: &Path) {
 }
 
 fn a_power_cut_keeps_synced_names(disk: &dyn Disk, dir: &Path) {
-    let (storage, below) = (disk.storage(), dir.join("below"));
+    let storage = disk.storage();
+    let below = dir.join("below");
     for name in ["moved", "removed", "replaced"] {
         create(disk, &dir.join(name), 10);
     }
+
     storage.create_dir(&below).unwrap();
     storage.rename(&dir.join("moved"), &below.join("arrived")).unwrap();
     storage.remove(&dir.join("removed")).unwrap();
@@ -152,7 +156,8 @@ fn with_bad_block(disk: &dyn Disk, dir: &Path) -> Arc<dyn File> {
 
 /// The page cache may read up to 2 MiB as a unit. So the blocks near a bad one may fail with it.
 fn a_bad_block_is_unreadable_as_a_whole_and_distant_blocks_are_not(disk: &dyn Disk, dir: &Path) {
-    let (file, whole) = (with_bad_block(disk, dir), noise(&dir.join("a"), 2 * BAD));
+    let file = with_bad_block(disk, dir);
+    let whole = noise(&dir.join("a"), 2 * BAD);
     for (position, len) in [(BAD, 1), (BAD + BLOCK - 1, 1), (0, 2 * BAD)] {
         assert_eq!(error_number(file.read(Position(position), narrow(len))), EIO, "at {position}");
     }
@@ -163,7 +168,8 @@ fn a_bad_block_is_unreadable_as_a_whole_and_distant_blocks_are_not(disk: &dyn Di
 }
 
 fn only_a_write_of_the_whole_bad_block_succeeds(disk: &dyn Disk, dir: &Path) {
-    let (file, block) = (with_bad_block(disk, dir), vec![7; narrow(BLOCK)]);
+    let file = with_bad_block(disk, dir);
+    let block = vec![7; narrow(BLOCK)];
     assert_eq!(error_number(file.write_at(Position(BAD), &[&block[1..]])), EIO);
     assert_eq!(error_number(file.write_at(Position(BAD + 1), &[&block[1..]])), EIO);
 
@@ -214,10 +220,12 @@ fn a_write_that_fills_the_disk_leaves_its_first_part(disk: &dyn Disk, dir: &Path
 
 /// ext4 refuses the directory, and btrfs refuses the overwrite. Cuts and removals always work.
 fn a_change_on_a_full_disk_succeeds_or_reports_that_it_is_full(disk: &dyn Disk, dir: &Path) {
-    let (storage, path) = (disk.storage(), dir.join("a"));
+    let storage = disk.storage();
+    let path = dir.join("a");
     let file = create(disk, &path, MIB);
     create(disk, &dir.join("old"), 10);
     exhaust(disk, &dir.join("filler"));
+
     let is_done = |result: io::Result<()>| {
         let kind = error_kind(result);
         assert!(matches!(kind, None | Some(ErrorKind::StorageFull)), "{kind:?}");
@@ -230,6 +238,7 @@ fn a_change_on_a_full_disk_succeeds_or_reports_that_it_is_full(disk: &dyn Disk, 
     assert_eq!(is_done(storage.rename(&dir.join("old"), &dir.join("new"))), exists("new"));
     assert_ne!(exists("old"), exists("new"));
     is_done(file.write_at(Position::ZERO, &[&noise(&path, MIB)]));
+
     // The write reports a lack of space, not its sync.
     file.sync().unwrap();
     assert!(content(disk, &path) == noise(&path, MIB));
@@ -244,7 +253,8 @@ fn a_change_on_a_full_disk_succeeds_or_reports_that_it_is_full(disk: &dyn Disk, 
 fn a_removed_file_frees_its_space_when_it_is_closed(disk: &dyn Disk, dir: &Path) {
     let reserve = create(disk, &dir.join("reserve"), 16 * MIB);
     let file = exhaust(disk, &dir.join("a"));
-    let (end, more) = (Position(file.len().unwrap()), noise(dir, 8 * MIB));
+    let end = Position(file.len().unwrap());
+    let more = noise(dir, 8 * MIB);
     disk.storage().remove(&dir.join("reserve")).unwrap();
     assert_eq!(error_kind(file.write_at(end, &[&more])), Some(ErrorKind::StorageFull));
 
@@ -257,7 +267,9 @@ fn a_removed_file_frees_its_space_when_it_is_closed(disk: &dyn Disk, dir: &Path)
 }
 
 fn a_read_only_disk_serves_reads_and_refuses_changes(disk: &dyn Disk, dir: &Path) {
-    let (storage, path, new) = (disk.storage(), dir.join("a"), dir.join("new"));
+    let storage = disk.storage();
+    let path = dir.join("a");
+    let new = dir.join("new");
     create(disk, &path, 10);
 
     disk.cause(Event::ReadOnly);
@@ -270,6 +282,7 @@ fn a_read_only_disk_serves_reads_and_refuses_changes(disk: &dyn Disk, dir: &Path
         storage.rename(&path, &new),
         storage.remove(&path),
     ];
+
     assert_eq!(changes.map(error_kind), [Some(ErrorKind::ReadOnlyFilesystem); 6]);
     assert_eq!(content(disk, &path), noise(&path, 10));
     assert_eq!(names(disk, dir), ["a"]);

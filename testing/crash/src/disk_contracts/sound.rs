@@ -69,12 +69,14 @@ fn errors_have_the_kinds_that_callers_match_on(storage: &dyn Storage, dir: &Path
     assert_eq!(kind(storage.remove(&missing)), ErrorKind::NotFound);
     assert_eq!(kind(storage.list(&missing).map(|_| ())), ErrorKind::NotFound);
     assert_eq!(kind(storage.sync_dir(&missing)), ErrorKind::NotFound);
+
     let file = dir.join("file");
     drop(storage.open(&file, OpenMode::CreateNew).unwrap());
     assert_eq!(kind(storage.open(&file, OpenMode::CreateNew).map(|_| ())), ErrorKind::AlreadyExists);
     storage.create_dir(&dir.join("full/below")).unwrap();
     assert_eq!(kind(storage.remove_dir(&dir.join("full"))), ErrorKind::DirectoryNotEmpty);
     assert_eq!(kind(storage.open(&dir.join("full"), OpenMode::Read).map(|_| ())), ErrorKind::IsADirectory);
+
     let read_only = storage.open(&file, OpenMode::Read).unwrap();
     assert!(read_only.write_at(Position(0), &[b"x"]).is_err());
 }
@@ -84,6 +86,7 @@ fn directories_list_what_they_hold_in_order(storage: &dyn Storage, dir: &Path) {
     storage.create_dir(&dir.join("b/c")).unwrap();
     drop(storage.open(&dir.join("z"), OpenMode::CreateNew).unwrap());
     drop(storage.open(&dir.join("a"), OpenMode::CreateNew).unwrap());
+
     let names = |entries: Vec<DirEntry>| -> Vec<(String, EntryKind)> {
         entries.into_iter().map(|entry| (entry.name, entry.kind)).collect()
     };
@@ -95,6 +98,7 @@ fn directories_list_what_they_hold_in_order(storage: &dyn Storage, dir: &Path) {
             ("z".to_owned(), EntryKind::File)
         ]
     );
+
     storage.rename(&dir.join("z"), &dir.join("a")).unwrap();
     storage.rename(&dir.join("b"), &dir.join("d")).unwrap();
     assert_eq!(storage.list(dir).unwrap().len(), 2);

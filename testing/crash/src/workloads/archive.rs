@@ -90,6 +90,7 @@ fn write_log() -> Result<Vec<Sealed>> {
     let engine = Engine::open(disk.storage(), data(), options).map_err(Broken::by("open the engine"))?;
     let config = LogConfig { segment_bytes: LogConfig::SEGMENT_BYTES_MIN, epoch_base: 0 };
     let (mut writer, _) = engine.open_log(LOG, config, None).map_err(Broken::by("open a log"))?;
+
     for number in 1..=BATCHES {
         let stamp = AppendStamp {
             raft_index: RaftIndex(number),
@@ -99,6 +100,7 @@ fn write_log() -> Result<Vec<Sealed>> {
         };
         writer.append(&batch(number, 1, 1_000)?, stamp).map_err(Broken::by("append"))?;
     }
+
     writer.sync_target().run().map_err(Broken::by("sync"))?;
     let files = engine.segment_files(LOG, &writer.state()).map_err(Broken::by("list the segments"))?;
     let read = |file: SegmentFile| {
@@ -144,15 +146,18 @@ impl Running {
         let numbers: BTreeMap<ArchivedSegment, usize> =
             sealed.iter().map(|sealed| ArchivedSegment::from(&sealed.file)).zip(0..).collect();
         let mut complete = BTreeSet::new();
+
         for segment in listed {
             let number = numbers.get(&segment).copied();
             let number =
                 number.ok_or_else(|| Broken("the archive has a segment that nobody has".to_owned()))?;
-            let (scratch, path) = (SimDisk::new(1), Path::new("/copy"));
+            let scratch = SimDisk::new(1);
+            let path = Path::new("/copy");
             let copied = self.runtime.block_on(async {
                 let manifest = self.archive.manifest(&segment).await?;
                 download(&self.archive, &manifest, &scratch, path).await
             });
+
             copied.map_err(Broken::by(&format!("restore segment {number}")))?;
             let bytes =
                 read_whole(&scratch, path, u64::MAX).map_err(Broken::by("read a restored segment"))?;
@@ -165,11 +170,13 @@ impl Running {
             })?;
             complete.insert(number);
         }
+
         let lost = known.complete.difference(&complete).find(|number| !known.uncertain.contains(number));
         holds(lost.is_none(), || format!("the archive lost a segment: {lost:?}"))?;
         let newest = self.runtime.block_on(self.archive.newest_checkpoint(GROUP));
         let newest = newest.map_err(Broken::by("read the checkpoints"))?;
         holds(newest.loss.is_none(), || format!("a checkpoint is damaged: {:?}", newest.loss))?;
+
         let newest = newest.whole;
         let index = newest.as_ref().map_or(0, |(at, _)| at.index.get());
         holds((known.checkpoint..=known.asked).contains(&index), || {
@@ -227,7 +234,8 @@ impl Scenario for Archived {
     }
 
     fn work(&self, storage: &Arc<dyn Storage>, tell: Tell<'_>) -> Result<()> {
-        let (mut running, mut known) = (Running::new(storage)?, Guarantee::default());
+        let mut running = Running::new(storage)?;
+        let mut known = Guarantee::default();
         for step in self.steps {
             if matches!(step, Step::Restart) {
                 running = Running::new(storage)?;

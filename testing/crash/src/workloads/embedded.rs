@@ -121,10 +121,12 @@ impl Embedded {
         let failed = || format!("append to log {log}");
         let shared = running.logs.get(&log).ok_or_else(|| Broken(format!("log {log} is not open")))?;
         guarantee.sent = guarantee.sent.saturating_add(1);
+
         let batch = batch(guarantee.sent, records, bytes)?;
         let of_log = guarantee.logs.entry(log).or_default();
         let base = of_log.send(&batch, LeaderEpoch::ZERO);
         tell(guarantee.clone());
+
         let now = TimestampMs(i64::try_from(guarantee.sent).unwrap_or(i64::MAX));
         let appended = if durable { shared.append_durable(&batch, now) } else { shared.append(&batch, now) };
         let appended = appended.map_err(Broken::by(&failed()))?;
@@ -151,6 +153,7 @@ impl Embedded {
         of_log.ask_start(to);
         tell(guarantee.clone());
         shared.trim(to).map_err(Broken::by(&format!("trim log {log} to {to}")))?;
+
         let of_log = guarantee.logs.entry(log).or_default();
         // The engine syncs all data before it deletes a segment.
         of_log.all_durable();
@@ -238,6 +241,7 @@ impl Scenario for Embedded {
         for log in &shown.removed {
             self.is_gone(&mut running, storage, *log)?;
         }
+
         for (log, of_log) in guarantee.logs.iter().chain(back) {
             let opened = self.open_log(&mut running, *log)?;
             shown.logs.insert(*log, of_log.check(&opened.reader())?);

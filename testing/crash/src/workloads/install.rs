@@ -37,6 +37,7 @@ pub(super) fn fetch_and_mark(
     let (mut source, mut theirs) = Node { name: "source", rounds: 0, installs: None, writes_once: false }
         .open(&disk.storage(), &Guarantee::default())?;
     source.entries(&mut theirs, to, &|_| ())?;
+
     let checkpoint = source.checkpoint(&mut theirs, &|_| ())?;
     let manifest = build_manifest(disk.storage().as_ref(), data(), CLUSTER, &checkpoint, &[])
         .map_err(Broken::by("create a manifest"))?;
@@ -51,11 +52,13 @@ pub(super) fn fetch_and_mark(
         digest: offered.digest,
         manifest_bytes: offered.manifest_bytes,
     };
+
     let mut fetcher =
         Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer).map_err(Broken::by("begin a fetch"))?;
     if let Some(own) = running.engine.load_checkpoint(GROUP).map_err(Broken::by("load a checkpoint"))? {
         fetcher.continue_from(own.newest);
     }
+
     let reused = fetch(fetcher, &exports)?;
     let _pin = running.engine.pin(reused);
     let mark = InstallMark { index: RaftIndex(to), term: term(to), digest: offered.digest };
@@ -65,6 +68,7 @@ pub(super) fn fetch_and_mark(
         install: InstallChange::Set(mark),
         ..GroupWrite::new(GROUP)
     };
+
     guarantee.installing(to);
     tell(*guarantee);
     running.raft.log.write(&[set], true).map_err(Broken::by("write the install mark"))?;

@@ -120,6 +120,7 @@ fn logs_at(applied: u64) -> Result<BTreeMap<LogId, LogGuarantee>> {
             Command::Close(log) => drop(logs.remove(&log)),
         }
     }
+
     for log in logs.values_mut() {
         log.all_durable();
     }
@@ -214,6 +215,7 @@ impl Running {
                 writer.begin_epoch(epoch).map_err(Broken::by(&failed("begin the term")))?;
             }
         }
+
         match command(index)? {
             Command::Open(log) => {
                 let (writer, _) = self
@@ -235,6 +237,7 @@ impl Running {
                 self.engine.remove_log(log).map_err(Broken::by(&failed("remove the log")))?;
             }
         }
+
         self.applied = index;
         Ok(())
     }
@@ -245,7 +248,8 @@ impl Running {
 
     /// Writes ahead the appends to each log, up to the first other command for it.
     fn write_ahead(&mut self, commands: &[Command]) -> Result<WrittenAhead> {
-        let (mut written, mut changed) = (WrittenAhead::default(), BTreeSet::new());
+        let mut written = WrittenAhead::default();
+        let mut changed = BTreeSet::new();
         let mut batches: BTreeMap<LogId, Vec<(&Batch, AppendStamp)>> = BTreeMap::new();
         for command in commands {
             match command {
@@ -258,6 +262,7 @@ impl Running {
                 }
             }
         }
+
         for (log, batches) in batches {
             let writer = self.writer(log)?;
             // The frame of a replaced entry stays until apply cuts it.
@@ -302,6 +307,7 @@ impl Running {
         let last = self.applied.saturating_add(count);
         guarantee.asked = guarantee.asked.max(last);
         tell(*guarantee);
+
         let commands = (first..=last).map(command).collect::<Result<Vec<_>>>()?;
         let entries =
             (first..=last).zip(&commands).map(|(index, command)| entry(index, term(index), command));
@@ -334,6 +340,7 @@ impl Running {
             compacted: tidelog_engine::log::compaction::Compacted::default(),
             closed: false,
         });
+
         let checkpoint = Checkpoint {
             group: GROUP,
             applied,
@@ -343,13 +350,16 @@ impl Running {
             logs: logs.collect(),
             state: Bytes::new(),
         };
+
         for writer in self.writers.values() {
             writer.sync_target().run().map_err(Broken::by("sync the segments"))?;
         }
+
         self.engine.write_checkpoint(&checkpoint).map_err(Broken::by("write the checkpoint"))?;
         guarantee.checkpoint = self.applied;
         tell(*guarantee);
         self.checkpoints.push(self.applied);
+
         let older = self.checkpoints.len().checked_sub(2).and_then(|at| self.checkpoints.get(at));
         if let Some(older) = older {
             let first_kept = RaftIndex(older.saturating_add(1));
@@ -366,6 +376,7 @@ impl Running {
         if self.checkpoints.len() < 2 || kept.copied().any(|index| index < CLOSES) {
             return Ok(());
         }
+
         let dir = data().join(format!("logs/{}/{}", A.generation, A.partition));
         match self.engine.storage().list(&dir) {
             Ok(files) => holds(files.is_empty(), || format!("files of removed log {A} are left: {files:?}")),
@@ -386,6 +397,7 @@ impl Running {
             })?;
             return Ok(self.applied);
         };
+
         // A checkpoint from before the switch has no following entries.
         let older = older.filter(|older| *older >= guarantee.installed || self.applied < guarantee.installed);
         let needed = older.unwrap_or(self.applied).min(self.applied);
@@ -395,6 +407,7 @@ impl Running {
                 self.applied
             )
         })?;
+
         let end = RaftIndex(last.get().saturating_add(1));
         let mut entries =
             log.entries(GROUP, first, end, u64::MAX).map_err(Broken::by("read the raft log"))?;
@@ -403,6 +416,7 @@ impl Running {
         if is_replaced {
             entries.pop();
         }
+
         let last = RaftIndex(last.get().saturating_sub(u64::from(is_replaced)));
         holds(last.get() >= guarantee.durable && last.get() <= guarantee.asked, || {
             format!("the raft log ends at {last}, expected {guarantee:?}")
@@ -435,6 +449,7 @@ impl Scenario for Node {
                 let (entry, command) = replaced(next)?;
                 running.persist(vec![entry], &[command])?;
             }
+
             running.entries(&mut guarantee, round.wrapping_rem(3).saturating_add(1), tell)?;
             if round.is_multiple_of(4) {
                 running.vote(&mut guarantee, tell)?;
@@ -448,6 +463,7 @@ impl Scenario for Node {
                 install::switch(&running.engine, &running.raft, &marked)?;
                 running = running.reopened()?;
             }
+
             if round == 8 {
                 holds(running.written_once_bytes != Some(0), || "no batch was written once".to_owned())?;
                 (running, guarantee) = self.restart(running, storage, &guarantee, tell)?;
@@ -468,6 +484,7 @@ impl Scenario for Node {
             let marked = InstallSnapshot { group: GROUP, mark, hard_state: held.hard_state };
             install::switch(&engine, &raft, &marked)?;
         }
+
         let loaded = engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?;
         let (newest, older) = loaded.map_or((None, None), |loaded| (Some(loaded.newest), loaded.older));
         let applied = newest.as_ref().map_or(0, |newest| newest.applied.index.get());
@@ -475,14 +492,17 @@ impl Scenario for Node {
         holds(applied >= guarantee.checkpoint, || {
             format!("the newest checkpoint is at {applied}, but one at {} was reported", guarantee.checkpoint)
         })?;
+
         let checkpoints = older.into_iter().chain([applied]).filter(|index| *index > 0).collect();
-        let (writers, written_once_bytes) = (BTreeMap::new(), self.writes_once.then_some(0));
+        let writers = BTreeMap::new();
+        let written_once_bytes = self.writes_once.then_some(0);
         let mut running = Running { writers, engine, raft, votes, applied, checkpoints, written_once_bytes };
         let last = running.check_raft(guarantee, older)?;
         let vote = found.votes.get(&GROUP).map_or(0, |vote| vote.term.get());
         holds(found.damage.is_empty() && vote >= guarantee.vote && vote <= guarantee.vote_asked, || {
             format!("a vote in term {vote}, damage {:?}, after {guarantee:?}", found.damage)
         })?;
+
         let known = running.raft.log.load(GROUP).map_err(Broken::by("load the raft log"))?.hard_state.term;
         holds(vote <= known, || format!("a vote in term {vote}; the raft log knows term {known} only"))?;
         running.store_batches()?;
@@ -491,6 +511,7 @@ impl Scenario for Node {
         for (log, expected) in logs_at(last)? {
             drop(expected.check(&running.writer(log)?.reader())?);
         }
+
         let shown = Guarantee {
             asked: last,
             durable: last,

@@ -130,6 +130,7 @@ fn apply(model: &mut Model, write: &GroupWrite) {
     if let Some(state) = &write.hard_state {
         held.hard_state = state.clone();
     }
+
     match write.install {
         InstallChange::Keep => {}
         InstallChange::Set(mark) => held.install = Some(mark),
@@ -165,6 +166,7 @@ fn write(
     for write in writes {
         apply(&mut model, write);
     }
+
     guarantee.asked(model);
     tell(guarantee.clone());
     log.write(writes, sync).map_err(Broken::by("write the raft log"))?;
@@ -200,6 +202,7 @@ fn step(log: &dyn RaftLog, guarantee: &mut Guarantee, step: Step, tell: Tell<'_>
             // A compaction follows a checkpoint.
             log.confirm_entries().map_err(Broken::by("write a summary"))?;
             guarantee.durable();
+
             let group = group(number);
             let mut model = model;
             let held = model.entry(group).or_default();
@@ -304,6 +307,7 @@ impl Scenario for Raft {
                 found.insert(group, held);
             }
         }
+
         let is_it =
             |model: &Model| model.iter().filter(|(_, held)| **held != Held::default()).eq(found.iter());
         holds(guarantee.row.iter().any(|model| is_it(model)), || {

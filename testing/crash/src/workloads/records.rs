@@ -26,6 +26,7 @@ pub(super) fn batch(number: u64, records: u32, value_bytes: usize) -> Result<Bat
             noise ^= noise << 17;
             value.extend_from_slice(&noise.to_le_bytes());
         }
+
         let time = TimestampMs(i64::try_from(number).unwrap_or(i64::MAX));
         match builder.push(time, None, Some(&value), &[]) {
             Ok(Pushed::Taken) => {}
@@ -104,7 +105,8 @@ impl LogGuarantee {
     pub(super) fn check(&self, reader: &LogReader) -> Result<Self> {
         let log = reader.log();
         let reader = reader.seeing(Visible::Appended);
-        let (start, (end, chain)) = (reader.start(), reader.end_and_chain());
+        let start = reader.start();
+        let (end, chain) = reader.end_and_chain();
         let damage = reader.damage();
         holds(damage.is_empty(), || format!("log {log}: reported as damaged: {damage:?}"))?;
         holds(start >= self.start && start <= self.start_asked, || {
@@ -116,6 +118,7 @@ impl LogGuarantee {
         holds(end >= self.durable, || {
             format!("log {log} ends at {end}, but everything below {} was acknowledged", self.durable)
         })?;
+
         let mut at = start;
         while at < end {
             let read = reader.read(at, 256 << 10).map_err(Broken::by(&format!("log {log}: read {at}")))?;
@@ -129,11 +132,13 @@ impl LogGuarantee {
             })?;
             at = next;
         }
+
         let kept = self.sent.partition_point(|sent| sent.end <= end);
         let last = kept.checked_sub(1).and_then(|last| self.sent.get(last));
         holds(last.map_or(end == Offset::ZERO, |last| last.end == end && last.chain == chain), || {
             format!("log {log} ends at {end} with chain {chain}; the sent batches have {last:?} there")
         })?;
+
         let mut sent = Arc::clone(&self.sent);
         if kept < sent.len() {
             Arc::make_mut(&mut sent).truncate(kept);
@@ -177,6 +182,7 @@ mod tests {
                 batch.stamped_bytes(base, LeaderEpoch::ZERO)
             })
             .collect();
+
         let follow = |start, at, batches: &[&Bytes]| {
             let batches: Vec<Bytes> = batches.iter().copied().cloned().collect();
             guarantee.follow(Offset(start), Offset(at), &batches).ok()

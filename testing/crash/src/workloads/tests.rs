@@ -31,6 +31,7 @@ impl Task for Repeat {
                     .operations
             };
             let recovery = record();
+
             for _ in 0..AGAIN {
                 assert!(recovery == record(), "the recovery at point {point} of {name} differs between runs");
             }
@@ -51,6 +52,7 @@ impl Task for FailSyncs {
         let points: Vec<usize> =
             trace.points().into_iter().filter(|point| trace.syncs_after(*point)).collect();
         assert!(!points.is_empty(), "{} syncs no file", scenario.name());
+
         let violation = |point| {
             let crashed = Choice::FailedSyncs.crash(&trace.disk_at(point).unwrap());
             let checked = check::check_all(scenario, &crashed, trace.guarantee_at(point).unwrap());
@@ -73,6 +75,7 @@ fn violation_of(defect: Defect, scenario: &impl Scenario) -> Broken {
             opened.err().map(|broken| (checked, broken))
         })
     };
+
     let (checked, broken) = first_violation(Some(defect), usize::MAX).expect("something is lost");
     assert_eq!(first_violation(None, checked + 10), None, "the same points without the defect");
     broken
@@ -136,6 +139,7 @@ fn a_raft_log_prefills_files_only_if_the_disk_has_ample_space() {
         prefill_bytes: PREFILL_BYTES,
         ..raft::OPTIONS
     };
+
     let taken_of = |free_bytes| {
         let disk = formatted().unwrap();
         disk.set_free_bytes(free_bytes);

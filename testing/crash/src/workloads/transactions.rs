@@ -94,10 +94,12 @@ fn bundle(_step: u64) -> Result<Command> {
 }
 
 fn transaction_step(step: u64) -> Result<Command> {
-    let (round, step) = (step / ROUND, step % ROUND);
+    let round = step / ROUND;
+    let step = step % ROUND;
     let (id, end) =
         if step.is_multiple_of(2) { (1, TransactionEnd::Committed) } else { (2, TransactionEnd::Aborted) };
-    let (producer, coordinator) = (ProducerEpoch { id: ProducerId(id), epoch: 0 }, GroupId(2));
+    let producer = ProducerEpoch { id: ProducerId(id), epoch: 0 };
+    let coordinator = GroupId(2);
     let transaction = Transaction {
         id: id.to_string(),
         producer,
@@ -106,6 +108,7 @@ fn transaction_step(step: u64) -> Result<Command> {
         timeout_ms: 1,
         opened: TIME,
     };
+
     let Some(&log) = usize::try_from(step / 2).ok().and_then(|place| LOGS.get(place)) else {
         return Ok(Command::Transactions(TransactionCommand::Finish(transaction.decision(end, TIME))));
     };
@@ -142,6 +145,7 @@ impl Transactions {
             let genesis = genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP]);
             engine.write_checkpoint(&genesis).map_err(Broken::by("write the first checkpoint"))?;
         }
+
         let machines =
             Machines::open(Arc::clone(&engine), &[GROUP]).map_err(Broken::by("open the machine"))?;
         let mut replicas = Replicas { engine, machines };
@@ -164,6 +168,7 @@ impl Transactions {
                 machines.distrust_checkpoints(GROUP);
                 checkpoint(machines, GROUP)?;
             }
+
             holds(is_free(), || "the parent keeps a checkpoint from before its split".to_owned())?;
             machines.reopen(CHILD).map_err(Broken::by("open the child"))?;
         }
@@ -182,6 +187,7 @@ impl Transactions {
             let entry = Entry { index, term, context: context.into(), data, ..Entry::default() };
             Ok(Committed { index: RaftIndex(index), term: Term(term), token: None, members: None, entry })
         };
+
         let next = machines.applied(group).unwrap_or_default().index.get() + 1;
         let entries = (next..=last).map(committed).collect::<Result<_>>()?;
         let stopped = machines.apply(ApplyTask { group, entries }).stopped;
@@ -216,7 +222,8 @@ fn checkpoint(machines: &mut Machines, group: GroupId) -> Result<()> {
 fn contents(Replicas { machines, .. }: &Replicas) -> Result<Contents> {
     let mut logs = Vec::new();
     for reader in LOGS.into_iter().filter_map(|log| machines.readers().reader(log)) {
-        let (mut at, mut batches) = (Offset::ZERO, Vec::new());
+        let mut at = Offset::ZERO;
+        let mut batches = Vec::new();
         while at < reader.end() {
             let read = reader.read(at, 1 << 20).map_err(Broken::by("read a log"))?;
             holds(read.next > at, || format!("a read at {at} returns nothing"))?;
@@ -225,6 +232,7 @@ fn contents(Replicas { machines, .. }: &Replicas) -> Result<Contents> {
         }
         logs.push((batches, reader.transactions(LogTransactions::clone)));
     }
+
     let of_group =
         |group| machines.readers().transactions(group).map(|shared| shared.read(TransactionState::clone));
     Ok((logs, [GROUP, CHILD].map(of_group)))

@@ -32,8 +32,8 @@ impl Profile {
     #[track_caller]
     pub fn json(&self, arguments: &[&str]) -> Value {
         let output = output(self.command(arguments).arg("--json"));
-        let (answer, errors) =
-            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let answer = String::from_utf8_lossy(&output.stdout);
+        let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments:?}: {errors}{}", self.logs());
         serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {answer}"))
     }

@@ -122,6 +122,7 @@ fn a_failover_names_reused_offsets_and_the_old_side_keeps_its_records_until_a_re
         old.behaviour().is_cut = true;
         new.time.pass(1_000).await;
         old.append(ORDERS, 12).await;
+
         let name = || MIRROR.to_owned();
         let preview =
             MirrorRequest::Failover { name: name(), topics: Vec::new(), gap: 10, accept_loss: false };
@@ -140,6 +141,7 @@ fn a_failover_names_reused_offsets_and_the_old_side_keeps_its_records_until_a_re
         new.behaviour().is_cut = true;
         assert!(old.mirror(recopy()).await.is_err());
         assert_eq!(old.read(ORDERS).await.records.len(), 15);
+
         new.behaviour().is_cut = false;
         old.mirror(recopy()).await.unwrap();
         old.catch_up(ORDERS).await;
@@ -172,9 +174,11 @@ fn only_an_operator_deletes_the_last_copy_of_a_deleted_topic() {
         let recopy =
             MirrorRequest::Recopy { name: MIRROR.to_owned(), topics: Vec::new(), accept_loss: false };
         let request = Request::Mirror(Box::new(recopy.clone()));
-        let (principal, operations) = (Principal::User("viewer".to_owned()), [Operation::Describe].into());
+        let principal = Principal::User("viewer".to_owned());
+        let operations = [Operation::Describe].into();
         let rule = Acl::allow(principal.clone(), "cluster".parse().unwrap(), operations);
         new.done(Request::Access(AccessRequest::Allow(rule))).await;
+
         let user = new.server(0).unwrap().broker.serve_as(principal);
         says(&user.answer(request).await, "Denied");
         let status = MirrorRequest::Status { name: None, topics: Vec::new(), partitions: false };

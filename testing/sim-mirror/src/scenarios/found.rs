@@ -34,6 +34,7 @@ fn the_retry_of_a_copied_batch_may_have_other_times_and_another_codec() {
                     Ok(Pushed::Taken)
                 );
             }
+
             let batch = builder.build(Some(ProducerStamp { id, epoch, first_sequence: 0 })).unwrap();
             let stored = Connections::default().send(cluster, ORDERS, None, batch.into_bytes()).await;
             match stored {
@@ -42,6 +43,7 @@ fn the_retry_of_a_copied_batch_may_have_other_times_and_another_codec() {
                 Err(error) => panic!("{error}"),
             }
         };
+
         assert_eq!(send(old, [b"a", b"b"], Codec::None, 1).await, Some((Offset(0), false)));
         new.follow("orders").await;
         new.catch_up(ORDERS).await;
@@ -68,6 +70,7 @@ fn the_retry_of_a_batch_that_the_source_has_compacted_is_a_duplicate() {
         for batch in [retried.clone(), batch(&["a"], None), batch(&["c"], None)] {
             Connections::default().send(old, ORDERS, None, batch).await.unwrap();
         }
+
         let log = old.read(ORDERS).await.log;
         old.behaviour().log(log).clean(0, 0, journal);
         new.follow("orders").await;
@@ -98,6 +101,7 @@ fn a_first_answer_that_is_older_than_the_deadline_is_fetched_again() {
         assert_eq!(tombstone.push(TimestampMs(1), Some(b"a"), None, &[]), Ok(Pushed::Taken));
         send(tombstone.build(None).unwrap().into_bytes()).await;
         send(batch(&["b"], None)).await;
+
         let log = old.read(ORDERS).await.log;
         old.behaviour().log(log).clean(time.now_ms(), 5_000, journal);
         time.pass(6_000).await;
@@ -119,6 +123,7 @@ fn offsets_do_not_wait_for_records_that_the_source_has_lost() {
         new.catch_up(ORDERS).await;
         new.machine(0, |node| node.disk.set_free_bytes(0));
         time.pass(3_000).await;
+
         let log = old.read(ORDERS).await.log;
         old.behaviour().log(log).add_doomed_tail(1);
         time.until("a commit", async || old.commit("job", ORDERS, 2, String::new()).await.ok_or(())).await;

@@ -30,6 +30,7 @@ pub(super) async fn write(
         builder.push(time, Some(b"key"), Some(value.as_bytes()), &[(b"header", None)]),
         Ok(Pushed::Taken)
     );
+
     let batch = builder
         .build(transaction.map(|ProducerEpoch { id, epoch }| ProducerStamp { id, epoch, first_sequence: 0 }))
         .unwrap();
@@ -103,6 +104,7 @@ fn verify_accepts_a_busy_source_and_finds_each_change_that_a_paused_mirror_has_m
         commit(old, "billing", 2).await;
         new.follow("o*").await;
         new.catch_up(ORDERS).await;
+
         let busy = async {
             loop {
                 commit(old, "billing", write(old, ORDERS, "busy", None).await).await;
@@ -118,6 +120,7 @@ fn verify_accepts_a_busy_source_and_finds_each_change_that_a_paused_mirror_has_m
         commit(old, "billing", 1).await;
         old.done(Request::Access(AccessRequest::Allow(rule(Operation::Write)))).await;
         old.done(Request::Access(AccessRequest::Withdraw(rule(Operation::Read)))).await;
+
         let texts = [
             "topic `others`",
             "987654321",
@@ -145,6 +148,7 @@ fn the_way_back_has_only_committed_records_and_each_group_continues_at_its_recor
         new.follow("orders").await;
         new.catch_up(ORDERS).await;
         assert!(copy_tail(new, "").await.unwrap_err().contains("E2575"));
+
         new.fail_over(1000).await;
         new.done(Request::ConfigureChannel {
             channel: "orders".to_owned(),
@@ -154,6 +158,7 @@ fn the_way_back_has_only_committed_records_and_each_group_continues_at_its_recor
         })
         .await;
         write(new, ("orders", 1), "in a new partition", None).await;
+
         let first = write(new, ORDERS, "first", None).await;
         assert_ends(copy_tail(new, "").await, JobOutcome::Behind, &["clients can still write"]);
 
@@ -162,6 +167,7 @@ fn the_way_back_has_only_committed_records_and_each_group_continues_at_its_recor
         new.configure("orders", &[("read.only", "true")]).await;
         assert_ends(copy_tail(new, "").await, JobOutcome::Behind, &["a transaction is open"]);
         new_run(new).await;
+
         let groups =
             [("early", 2, 2), ("after-gap", first, 3), ("inside", second, 4), ("at-end", second + 2, 5)];
         for (group, here, _) in groups {
@@ -172,9 +178,11 @@ fn the_way_back_has_only_committed_records_and_each_group_continues_at_its_recor
         for place in [ORDERS, ("orders", 1)] {
             assert_eq!(records(old, place).await, records(new, place).await);
         }
+
         for (group, _, there) in groups {
             assert_eq!(position(old, group).await, there, "{group}");
         }
+
         // Regression: `verify` took the tail for records that the promotion had left behind.
         assert_ends(new.verify().await, JobOutcome::Ok, &[]);
         // The clients have moved back, and somebody repeats the command.
@@ -197,6 +205,7 @@ fn a_tail_arrives_once_although_nodes_die_and_answers_are_lost() {
             for number in 0..100 {
                 write(new, ORDERS, &number.to_string(), None).await;
             }
+
             new.configure("orders", &[("read.only", "true")]).await;
             old.behaviour().is_unreliable = true;
 
@@ -207,6 +216,7 @@ fn a_tail_arrives_once_although_nodes_die_and_answers_are_lost() {
                     time.pass(round * 3).await;
                 };
                 drop(select(Box::pin(copy_tail(new, "")), Box::pin(advanced)).await);
+
                 let leader =
                     time.until("a leader", async || new.leader(ORDERS).ok_or(())).await.1.broker.node().get();
                 new.kill(leader, Crash::ProcessOnly);
@@ -230,9 +240,11 @@ fn the_old_side_saves_what_the_standby_never_got_and_what_its_failover_has_abort
         write(old, ORDERS, "copied", None).await;
         new.follow("orders").await;
         new.catch_up(ORDERS).await;
+
         // Without a gap, both sides use the same offsets.
         new.fail_over(0).await;
         write(new, ORDERS, "new", None).await;
+
         let ending = old.any_server().unwrap().run(move |broker| async move {
             broker
                 .transactions()
@@ -245,6 +257,7 @@ fn the_old_side_saves_what_the_standby_never_got_and_what_its_failover_has_abort
                 )
                 .await
         });
+
         ending.await.unwrap().unwrap();
         write(old, ORDERS, "lost", None).await;
         old.configure("orders", &[("read.only", "true")]).await;
@@ -268,6 +281,7 @@ fn a_tail_fails_in_each_run_if_a_part_was_removed_before_its_copy() {
         new.catch_up(ORDERS).await;
         new.promote().await;
         write(new, ORDERS, "removed", None).await;
+
         let to = Offset(write(new, ORDERS, "kept", None).await);
         new.configure("orders", &[("read.only", "true")]).await;
         assert_ends(copy_tail(new, "early.").await, JobOutcome::Ok, &["records: 2"]);

@@ -43,6 +43,7 @@ fn records_above_the_high_watermark_delay_offsets_and_promotion() {
             old.append(ORDERS, 2).await;
             has_problem(&new.try_promote().await.unwrap_err(), 2582);
             assert_ends(new.verify().await, JobOutcome::Behind, &["records up to 5"]);
+
             commit(old, 3).await;
             time.pass(15_000).await;
             assert!(new.commits("billing").await.unwrap().is_empty());
@@ -142,6 +143,7 @@ fn the_quiet_time_runs_while_members_leave_and_begins_again_with_a_commit() {
                 time.pass(45_000 - commit_ms).await;
                 old.behaviour().has_members = false;
             };
+
             let promotion = async {
                 let done =
                     Box::pin(mirror::promote(&new.tool.client(), MIRROR, &[], Duration::from_secs(60))).await;

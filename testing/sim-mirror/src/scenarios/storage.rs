@@ -48,6 +48,7 @@ fn a_replica_gets_a_copy_and_its_mode_from_a_snapshot_and_repairs_it() {
                 fill(old, 5).await;
                 time.pass(10_000).await;
             }
+
             new.catch_up(ORDERS).await;
             let log = new.read(ORDERS).await.log;
             new.start(2);
@@ -67,6 +68,7 @@ fn a_replica_gets_a_copy_and_its_mode_from_a_snapshot_and_repairs_it() {
                 node.disk.flip_bit(&reader.segment_path(Offset(100)), Position(900), 1).unwrap();
             });
             assert!(reader.read(Offset(150), 1).is_err());
+
             until_on(new, 2, "the damage is repaired", |server| {
                 Some(server.handle.reader(log)?.read(Offset(150), 1).ok()?.batches == first)
             })
@@ -97,12 +99,14 @@ fn a_limit_of_records_counts_no_gap_on_the_nodes_or_in_the_archive() {
                     .await;
                     new.catch_up(ORDERS).await;
                 }
+
                 new.fail_over(1_000_000).await;
                 fill(new, 2).await;
                 until_on(new, 0, "retention begins", |server| {
                     Some(server.handle.log_start(log)? >= Offset(300))
                 })
                 .await;
+
                 let kept = new.read(ORDERS).await;
                 assert_eq!((kept.start, kept.records.len()), (300, 500));
             },
@@ -131,6 +135,7 @@ fn a_copy_is_compacted_and_a_gap_of_billions_can_then_be_imported() {
         new.fail_over(10).await;
         fill(new, 2).await;
         until_on(new, 0, "the gap is compacted", compacted((1 << 33) + 110)).await;
+
         let records = new.read(ORDERS).await.records;
         assert_eq!(records.len(), 101);
 

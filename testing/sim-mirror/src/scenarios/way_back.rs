@@ -28,7 +28,9 @@ async fn recopy(cluster: &Cluster, topics: &[&str], accept_loss: bool) -> Result
 }
 
 async fn add_partition(cluster: &Cluster) {
-    let (channel, set, reset) = ("orders".to_owned(), Vec::new(), Vec::new());
+    let channel = "orders".to_owned();
+    let set = Vec::new();
+    let reset = Vec::new();
     cluster.done(Request::ConfigureChannel { channel, partitions: Some(2), set, reset }).await;
 }
 
@@ -62,6 +64,7 @@ fn a_recopy_waits_until_the_whole_tail_is_saved() {
                 says(&recopy(old, &["orders"], false).await, "E2518");
                 assert_ends(copy_tail(old, "lost.").await, JobOutcome::Ok, &[]);
             }
+
             recopy(old, &["orders"], false).await.unwrap();
             assert_eq!(new.read(("lost.orders", 0)).await.end, 4);
         },
@@ -98,6 +101,7 @@ fn the_old_side_saves_topics_and_partitions_that_the_standby_never_got() {
             old.append(place, 2).await;
             fence(old, place.0).await;
         }
+
         old.create_mirror("or*", true).await;
         assert_ends(copy_tail(old, "lost.").await, JobOutcome::Ok, &[]);
         for (place, end) in [(("lost.orders", 0), 0), (("lost.orders", 1), 2), (("lost.organs", 0), 2)] {
@@ -141,9 +145,11 @@ fn an_adoption_compares_many_partitions_with_few_fetches() {
         for (topic, partitions) in [("orders", 24), ("others", 1)] {
             old.create(topic, partitions, &[]).await;
         }
+
         for partition in 2..24 {
             old.append(("orders", partition), partition).await;
         }
+
         new.follow("o*").await;
         new.promote().await;
         // This batch does not fit in the first fetch.
@@ -151,6 +157,7 @@ fn an_adoption_compares_many_partitions_with_few_fetches() {
         old.append(("others", 0), 1).await;
         fence(old, "orders").await;
         fence(old, "others").await;
+
         let creation = old.create_mirror("o*", true).await;
         assert_eq!((creation.adopted, creation.not_adopted.len()), (vec!["orders".to_owned()], 1));
         let fetches = new.behaviour().fetches;
@@ -195,6 +202,7 @@ fn a_repeated_copy_notices_that_its_destination_has_lost_the_tail_and_grown_agai
         new.fail_over(10).await;
         new.append(ORDERS, 2).await;
         fence(new, "orders").await;
+
         let before = old.machine(0, |node| node.disk.fork()).unwrap();
         before.crash(Crash::ProcessOnly);
         assert_ends(copy_tail(new, "").await, JobOutcome::Ok, &[]);
@@ -217,6 +225,7 @@ fn a_repeated_copy_fails_if_records_were_removed_between_the_runs() {
         new.append(ORDERS, 2).await;
         new.done(Request::Trim { log: new.read(ORDERS).await.log, to: Offset(6) }).await;
         fence(new, "orders").await;
+
         for _ in 0..2 {
             assert_ends(
                 copy_tail(new, "").await,
@@ -259,7 +268,8 @@ fn a_repartition_topic_returns_without_the_records_that_its_application_has_proc
 #[test]
 fn groups_return_in_a_newer_channel_too_and_a_repetition_does_not_move_them() {
     World::small(Product::Kafka).play(async |World { old, new, .. }| {
-        let (used, empty) = (("organs", 0), ("organs", 1));
+        let used = ("organs", 0);
+        let empty = ("organs", 1);
         mirror_orders(old, new).await;
         new.promote().await;
         new.create("organs", 2, &[]).await;
@@ -295,6 +305,7 @@ fn a_failback_stops_the_writes_waits_for_transactions_and_finds_later_channels()
             commit(new, ORDERS, 4).await;
             new_run(new).await;
         };
+
         assert_ends(join(new.failback(), clients).await.0, JobOutcome::Ok, &["organs"]);
         assert_eq!((old.read(ORDERS).await.end, offsets(old).await), (4, vec![4]));
         assert_ends(copy_tail(new, "").await, JobOutcome::Ok, &[]);
@@ -338,12 +349,14 @@ fn a_failback_waits_for_a_consumer_that_still_commits() {
         mirror_orders(old, new).await;
         new.promote().await;
         new.append(ORDERS, 20).await;
+
         let consume = async |offsets: Range<u64>| {
             for offset in offsets {
                 commit(new, ORDERS, offset).await;
                 time.pass(5_000).await;
             }
         };
+
         assert_ends(
             join(new.failback(), consume(1..10)).await.0,
             JobOutcome::Behind,
@@ -426,6 +439,7 @@ fn a_group_skips_no_record_that_another_producer_has_written_to_the_source() {
                 assert_ends(new.failback().await, JobOutcome::Ok, &[]);
                 new.configure("orders", &[("read.only", "false")]).await;
             }
+
             let foreign = write(old, ORDERS, "foreign", None).await;
             let last = new.append(ORDERS, 3).await.last_offset;
             commit(new, ORDERS, last.get() + 1).await;
@@ -467,6 +481,7 @@ fn a_recopy_keeps_the_channel_of_a_deleted_topic_and_replaces_the_others() {
             old.done(Request::DeleteChannel { name: name.to_owned(), generation: None }).await;
             new.reach((name, 0), CopyState::Halted).await;
         }
+
         old.create("organs", 1, &[]).await;
         old.append(recreated, 1).await;
 

@@ -93,6 +93,7 @@ impl Listener {
         if let Request::ListOffsets(request) = request {
             return Box::pin(self.list_offsets(version, request)).await;
         }
+
         let mut response = self.ask_handlers(version, &request).await?;
         if let Response::Metadata(metadata) = &mut response {
             self.replace_epochs(metadata);
@@ -105,6 +106,7 @@ impl Listener {
         {
             listed.groups.iter_mut().for_each(|group| group.group_state = "Stable".to_owned());
         }
+
         if let Response::ApiVersions(offered) = &mut response
             && self.cluster.shape.product == Product::OldKafka
         {
@@ -152,12 +154,14 @@ impl Listener {
             asked.current_leader_epoch = NO_EPOCH;
             asked.last_fetched_epoch = NO_EPOCH;
         }
+
         let Response::Fetch(real) = self.ask_handlers(version, &Request::Fetch(request)).await? else {
             return None;
         };
         if real.error_code != ErrorCode::NONE {
             return Some(real);
         }
+
         let mut responses = Vec::new();
         for ((topic, topic_id), fetched) in &mut fetching.0 {
             let mut partitions = Vec::new();
@@ -181,6 +185,7 @@ impl Listener {
                 });
             }
         }
+
         if has_session {
             *locked(&self.fetching) = fetching;
         }
@@ -225,6 +230,7 @@ impl Listener {
         for asked in without_epochs.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             asked.current_leader_epoch = NO_EPOCH;
         }
+
         let real = self.ask_handlers(version, &Request::ListOffsets(without_epochs)).await?;
         let Response::ListOffsets(mut response) = real else { return None };
         for (topic, answers) in request.topics.iter().zip(&mut response.topics) {
@@ -233,6 +239,7 @@ impl Listener {
                 if answer.error_code != ErrorCode::NONE {
                     continue;
                 }
+
                 let found = self.bound(&topic.name, asked, &request).await;
                 *answer = ListOffsetsPartitionResponse {
                     partition_index: asked.partition_index,
@@ -255,6 +262,7 @@ impl Listener {
         let log = log.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         self.check_epoch(log, asked.current_leader_epoch)?;
         self.follow(log).await?;
+
         let mut behaviour = self.cluster.behaviour();
         let shown = behaviour.log(log);
         Ok(match asked.timestamp {
@@ -282,6 +290,7 @@ impl Listener {
         if self.cluster.behaviour().log(log).doomed.is_some() {
             return Ok(());
         }
+
         let end = self.cluster.behaviour().log(log).end.cast_unsigned();
         let fetched = fetch_from(&self.broker, log, end, Isolation::Uncommitted).await;
         let (last, batches) = fetched.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)?;

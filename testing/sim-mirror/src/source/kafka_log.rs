@@ -119,16 +119,19 @@ impl KafkaLog {
         if self.doomed.is_some() {
             return;
         }
+
         let next = batches.first().map_or(start.cast_signed(), |first| first.header().base_offset);
         if next > self.end {
             self.open.clear();
             self.intact_from = next;
         }
+
         for batch in batches {
             if end_of(&batch) > self.end {
                 self.append(batch);
             }
         }
+
         self.start = self.start.max(start.cast_signed());
         self.end = self.end.max(self.start);
         let count = self.batches.partition_point(|batch| end_of(batch) <= self.start);
@@ -164,6 +167,7 @@ impl KafkaLog {
         } else if batch.is_transactional() {
             self.open.entry(producer_id).or_insert(base_offset);
         }
+
         self.end = end_of(&batch);
         self.batches.extend(placed(&batch, base_offset, self.epoch()));
     }
@@ -214,7 +218,8 @@ impl KafkaLog {
             .chain(&self.batches)
             .map(|batch| (batch.header().producer_id, end_of(batch)))
             .collect();
-        let (mut kept, mut with_data) = (Vec::new(), BTreeSet::new());
+        let mut kept = Vec::new();
+        let mut with_data = BTreeSet::new();
         let mut expires = |offset: i64, seen| {
             let expires = *self.kept_since.entry(offset).or_insert(now_ms) + retention_ms < now_ms;
             if expires {
@@ -222,6 +227,7 @@ impl KafkaLog {
             }
             expires
         };
+
         for batch in old {
             let BatchHeader { base_offset, producer_id, .. } = *batch.header();
             let left = if batch.count() == 0 {
@@ -247,6 +253,7 @@ impl KafkaLog {
                 (last_of.get(&producer_id) == Some(&end_of(&batch))).then(|| batch.without_records())
             }));
         }
+
         self.batches.splice(..0, kept);
         let has_marker =
             |at: i64| self.batches.iter().any(|batch| batch.header().base_offset == at && batch.count() > 0);
@@ -278,9 +285,11 @@ impl KafkaLog {
             high_watermark: self.high_watermark(),
             ..PartitionData::default()
         };
+
         if from < self.log_start() || last > self.epoch() {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
+
         let diverging_epoch = self.epoch_end(last);
         if last >= 0 && (diverging_epoch.epoch < last || diverging_epoch.end_offset < from) {
             return Ok(PartitionData { diverging_epoch, ..data });
@@ -288,9 +297,10 @@ impl KafkaLog {
         if from > self.end {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
+
         let limit = if only_committed { self.stable() } else { self.high_watermark() };
-        let (mut left, mut batches) =
-            (usize::try_from(asked.partition_max_bytes).unwrap_or(0), Vec::<Bytes>::new());
+        let mut left = usize::try_from(asked.partition_max_bytes).unwrap_or(0);
+        let mut batches = Vec::<Bytes>::new();
         for batch in self
             .deleted
             .iter()
@@ -302,11 +312,12 @@ impl KafkaLog {
                 batches.push(batch.bytes().clone());
             }
         }
+
         let aborted = self.aborted.iter().filter(|(_, offsets)| offsets.end >= from);
         let aborted =
             aborted.map(|(id, offsets)| AbortedTransaction { producer_id: *id, first_offset: offsets.start });
-        (data.records, data.aborted_transactions) =
-            (Batches(batches), only_committed.then(|| aborted.collect()));
+        data.records = Batches(batches);
+        data.aborted_transactions = only_committed.then(|| aborted.collect());
         Ok(data)
     }
 

@@ -83,6 +83,7 @@ impl Listener {
         if let Request::Fetch(fetch) = &mut request {
             self.disturb_session(fetch);
         }
+
         let mut response = match self.is_kafka() {
             true => self.answer_as_kafka(version, request).await?,
             false => self.ask_handlers(version, &request).await?,
@@ -152,6 +153,7 @@ impl Listener {
                 });
             *parts = forged.map(|batch| batch.bytes().clone()).collect();
         }
+
         let may_cut = self.is_kafka() && parts.len() > 1;
         let Some(last) = parts.last_mut() else { return };
         if may_cut && behaviour.fails(3) {

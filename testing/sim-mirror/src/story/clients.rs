@@ -29,7 +29,8 @@ impl Story<'_> {
     /// An idempotent producer. It repeats each batch until a cluster acknowledges it, and keeps its id when it moves.
     pub(super) async fn produce(&self, topic: &'static str) {
         let Answer::Producer { id, epoch } = self.home().done(Request::InitProducer).await else { return };
-        let (mut connections, mut sequences) = (Connections::default(), Sequences::new());
+        let mut connections = Connections::default();
+        let mut sequences = Sequences::new();
         let step = async || {
             let place = self.any_place(&[topic])?;
             let (batch, times) =
@@ -42,6 +43,7 @@ impl Story<'_> {
                     false => Ok(None),
                 };
                 let stored = self.time.until("a producer continues", attempt).await;
+
                 if let Some(stored) = stored.filter(|_| !self.loses_answers.get()) {
                     if stored.duplicate && cluster.name != first {
                         self.journal.note(Seen::RetryRecognized, &place);
@@ -49,6 +51,7 @@ impl Story<'_> {
                     self.acknowledge(cluster, place, times, &stored);
                     return Some(());
                 }
+
                 while self.loses_answers.get() {
                     self.time.pass(100).await;
                 }
@@ -75,7 +78,8 @@ impl Story<'_> {
     }
 
     fn acknowledge(&self, cluster: &Cluster, place: Place, times: Range<i64>, stored: &Acknowledged) {
-        let (offset, time) = (stored.base_offset.get(), cluster.processes.wall());
+        let offset = stored.base_offset.get();
+        let time = cluster.processes.wall();
         self.journal.note(Seen::Acknowledged, &(cluster, place, offset..=stored.last_offset.get()));
         self.ledger.borrow_mut().acknowledge(times, Acknowledgement { offset, time });
     }
@@ -84,7 +88,8 @@ impl Story<'_> {
     pub(super) async fn transact(&self, id: &'static str) {
         let mut run: Option<(&str, ProducerEpoch)> = None;
         let step = async || {
-            let (cluster, known) = (self.home(), run.take());
+            let cluster = self.home();
+            let known = run.take();
             let coordinator =
                 || cluster.server(cluster.any_server()?.broker.transactions().coordinator_of(id).ok()?.get());
             let producer = match known.filter(|(of, _)| *of == cluster.name) {
@@ -96,6 +101,7 @@ impl Story<'_> {
                     init.await.ok()?.ok()?
                 }
             };
+
             let written = self.write_transaction(cluster, id, producer).await.filter(|_| !self.one_in(3));
             let (end, seen) = match written {
                 Some(_) => (TransactionEnd::Committed, Seen::Committed),
@@ -103,12 +109,14 @@ impl Story<'_> {
             };
             let written = written.unwrap_or_default();
             self.ledger.borrow_mut().decide(&written, Fate::Unknown);
+
             let ended = coordinator()?.run(move |broker| async move {
                 broker
                     .transactions()
                     .end(&TransactionSession::default(), id, producer, end, Protocol::New)
                     .await
             });
+
             run = Some((cluster.name, ended.await.ok()?.ok()?));
             self.ledger.borrow_mut().decide(&written, Fate::Committed);
             self.journal.note(seen, &(cluster, id));
@@ -123,8 +131,9 @@ impl Story<'_> {
         id: &'static str,
         producer: ProducerEpoch,
     ) -> Option<Vec<Range<i64>>> {
-        let (mut connections, mut sequences, mut written) =
-            (Connections::default(), Sequences::new(), Vec::new());
+        let mut connections = Connections::default();
+        let mut sequences = Sequences::new();
+        let mut written = Vec::new();
         for _ in 0..self.between(1, 3) {
             let place = self.any_place(&[self.pick(&[PLAIN, KEYS])?])?;
             let (batch, times) = self.batch(place, producer, &mut sequences, Fate::NotCommitted)?;
@@ -138,7 +147,8 @@ impl Story<'_> {
 
     /// Commits an offset, sometimes a lower one than before. All records so far may be the output of this consumer.
     pub(super) async fn commit(&self) -> Option<()> {
-        let (place, mut ends) = (self.any_place(&[PLAIN])?, Vec::new());
+        let place = self.any_place(&[PLAIN])?;
+        let mut ends = Vec::new();
         for place in self.places().into_iter().filter(|(topic, _)| *topic != EXTRA && !self.may_halt(topic)) {
             let Some((log, leader)) = self.standby().leader(place).filter(|_| self.watchers.is_on.get())
             else {
@@ -148,7 +158,9 @@ impl Story<'_> {
                 ends.push((place, log, self.ledger.borrow().end(place)));
             }
         }
-        let (end, number) = (self.ledger.borrow().end(place), self.commits.borrow().len());
+
+        let end = self.ledger.borrow().end(place);
+        let number = self.commits.borrow().len();
         self.commits.borrow_mut().push(ends);
         let offset = if self.one_in(5) { end.saturating_sub(self.between(0, 20)) } else { end };
         self.home().commit(BILLING, place, offset, number.to_string()).await?;
@@ -170,6 +182,7 @@ impl Story<'_> {
                     .await
                     .pop()
             });
+
             let (found, _) = found.await.ok()??.ok()??;
             assert!(
                 found.get() >= end,
@@ -184,21 +197,24 @@ impl Story<'_> {
     pub(super) async fn read_copies(&self) {
         let mut positions: BTreeMap<(&str, LogId), u64> = BTreeMap::new();
         let step = async || {
-            let (copy, place) = (self.standby(), self.any_place(&[PLAIN, KEYS])?);
+            let copy = self.standby();
+            let place = self.any_place(&[PLAIN, KEYS])?;
             let (log, _) = copy.leader(place)?;
             let from = positions.get(&(copy.name, log)).copied().unwrap_or(0);
             let fetched = copy
                 .any_server()?
                 .run(move |broker| async move { fetch_from(&broker, log, from, Isolation::Committed).await });
             let (last, batches) = fetched.await.ok()?.ok()?;
+
             positions.insert((copy.name, log), last.next_offset.get());
             let records = records_of(&batches).split_off(&last.log_start.get());
-            let (first, start) =
-                (*records.keys().next()?, self.first_starts.borrow().get(&place).copied().unwrap_or(0));
+            let first = *records.keys().next()?;
+            let start = self.first_starts.borrow().get(&place).copied().unwrap_or(0);
             assert!(
                 first >= start,
                 "a copy serves no deleted record: {place:?} has {first}, its source began at {start}"
             );
+
             records.values().for_each(|record| self.ledger.borrow().check_read(place, record));
             self.journal.note(Seen::ReadFromCopy, &(place, first..last.next_offset.get()));
             Some(())
@@ -208,7 +224,8 @@ impl Story<'_> {
 
     /// Checks that the copy takes no records and delivers no jobs.
     pub(super) async fn watch_refusals(&self) -> Option<()> {
-        let (copy, place) = (self.standby(), self.any_place(&[PLAIN, KEYS, EXTRA])?);
+        let copy = self.standby();
+        let place = self.any_place(&[PLAIN, KEYS, EXTRA])?;
         let stored = Connections::default().send(copy, place, None, foreign_batch(1)?.bytes().clone()).await;
         assert!(stored.is_err(), "a copy is read-only: {place:?} has stored {stored:?}");
         let taken = self.take_jobs(copy).await;
@@ -232,10 +249,12 @@ impl Story<'_> {
             wait_ms: 0,
             acknowledgements: Vec::new(),
         };
+
         let taken = leader.run(|broker| async move {
             let (taken, _) = Box::pin(broker.queues().take_native(&request, &mut Unlimited)).await.ok()?;
             for one in &taken.logs {
-                let (worker, mut ranges) = (Worker::with_token(taken.holder), Vec::new());
+                let worker = Worker::with_token(taken.holder);
+                let mut ranges = Vec::new();
                 for range in &one.acquired {
                     ranges.push(protocol::Acknowledgement {
                         first: range.first,

@@ -42,10 +42,12 @@ fn committed_from(log: &Contents, from: u64) -> Vec<TimestampMs> {
 impl Story<'_> {
     /// Stops the writes in the middle of the load, promotes with faults, and moves the clients.
     pub(super) async fn promote(&self) -> Promotions {
-        let (source, copy) = (self.home(), self.standby());
+        let source = self.home();
+        let copy = self.standby();
         self.start_clients();
         self.faults.is_on.set(self.one_in(2));
         source.behaviour().holds_fetches = self.one_in(3);
+
         let stalls = source.shape.product != Product::Tidelog && self.one_in(2);
         let stalled = stalls.then(|| self.stall_followers()).flatten();
         self.time.pass(self.between(0, 2_000)).await;
@@ -54,6 +56,7 @@ impl Story<'_> {
         if source.shape.product == Product::Tidelog {
             self.fence(source).await;
         }
+
         self.stop(&[&self.consumers, &self.watchers]).await;
         self.transactors.is_on.set(false);
         let release = async {
@@ -64,6 +67,7 @@ impl Story<'_> {
                 source.behaviour().log(log).resume_followers();
             }
         };
+
         // The command dies at any point, most often near its decision.
         let life_ms = if self.one_in(4) { 10_400 - self.between(0, 100).pow(2) } else { 60_000 };
         let (first, ()) = join(self.time.within(life_ms, copy.try_promote()), release).await;
@@ -73,22 +77,26 @@ impl Story<'_> {
             Some(Err(problems)) => self.journal.note(Seen::PromotionRefused, problems),
             Some(Ok(_)) => {}
         }
+
         let status = match first {
             Some(Ok(status)) => status,
             Some(Err(_)) | None => {
                 self.time.until("a complete copy is promoted", async || self.promote_again().await).await
             }
         };
+
         let promotions = self.promotions(&status);
         self.journal.note(Seen::Promoted, &promotions);
         for place in self.places() {
-            let (mut theirs, mut own) = (source.read(place).await, copy.read(place).await);
+            let mut theirs = source.read(place).await;
+            let mut own = copy.read(place).await;
             // Retention runs on both sides now.
             let start = if self.settings.has_retention { own.start.max(theirs.start) } else { 0 };
             own.trim(start);
             theirs.trim(start);
-            let (difference, stated) =
-                (own.difference(&theirs, place.0 == KEYS), promotions.get(&place).and_then(|log| log.end));
+
+            let difference = own.difference(&theirs, place.0 == KEYS);
+            let stated = promotions.get(&place).and_then(|log| log.end);
             assert!(difference.is_none(), "promote loses nothing: {place:?}: {difference:?}");
             assert!(
                 stated == Some(Offset(own.end)),
@@ -96,6 +104,7 @@ impl Story<'_> {
                 own.end
             );
         }
+
         if !self.settings.has_retention || !self.settings.has_queue {
             let groups = self.compare_groups().await;
             assert!(groups.is_ok(), "promote loses nothing: {groups:?}");
@@ -113,10 +122,12 @@ impl Story<'_> {
 
     /// Fails over while the source takes records, and moves the clients.
     pub(super) async fn fail_over(&self) -> Promotions {
-        let (source, copy) = (self.home(), self.standby());
+        let source = self.home();
+        let copy = self.standby();
         for place in self.places() {
             copy.read(place).await;
         }
+
         self.start_clients();
         self.faults.is_on.set(self.one_in(2));
         self.time.pass(self.between(0, 2_000)).await;
@@ -126,6 +137,7 @@ impl Story<'_> {
         source.behaviour().is_cut = self.one_in(2);
         source.behaviour().holds_fetches = self.one_in(2);
         self.time.pass(self.between(0, 2_500)).await;
+
         // After a small gap, a retry can get the same offset on both sides. `copy-tail` then refuses the topic.
         let needs_gap = self.settings.returns && source.shape.product != Product::Tidelog;
         let gap =
@@ -135,8 +147,10 @@ impl Story<'_> {
         source.behaviour().holds_fetches = false;
         self.loses_answers.set(true);
         self.stop(&[&self.faults, &self.transactors, &self.consumers]).await;
+
         for place in self.places() {
-            let (stated, own) = (promotions.get(&place).copied().unwrap_or_default(), copy.read(place).await);
+            let stated = promotions.get(&place).copied().unwrap_or_default();
+            let own = copy.read(place).await;
             let lowest = stated.source_end.max(stated.end).map(|end| end.plus(gap));
             let is_above = stated.first_new == Some(Offset(own.end))
                 && stated.first_new >= lowest
@@ -150,6 +164,7 @@ impl Story<'_> {
                 self.accept_loss(place, &stated, &own);
             }
         }
+
         self.move_clients(&promotions).await;
         promotions
     }
@@ -202,12 +217,14 @@ impl Story<'_> {
                 cluster.configure(PLAIN, &[("retention.records", "-1")]).await;
             }
         }
+
         self.propose_late_copy().await;
         self.loses_answers.set(false);
         self.start_clients();
         self.faults.is_on.set(self.one_in(3));
         self.time.pass(2_500).await;
         self.calm_down().await;
+
         for (place, stated) in promotions {
             let log = self.home().read(*place).await;
             check_epochs(*place, &log);
@@ -215,7 +232,9 @@ impl Story<'_> {
                 let batches = log.data().filter(move |batch| (batch.base_offset() < stated.end) == is_copied);
                 batches.map(|batch| batch.header().leader_epoch)
             };
-            let (copied, own) = (epochs(true).max(), epochs(false).min().unwrap_or(log.epoch));
+            let copied = epochs(true).max();
+            let own = epochs(false).min().unwrap_or(log.epoch);
+
             assert!(
                 copied < Some(own),
                 "a log's own epoch is above its copies: {place:?} has {own} after {copied:?}"
@@ -236,6 +255,7 @@ impl Story<'_> {
             let source = self.standby().read(*place).await;
             written.extend((Some(Offset(source.end)) > stated.end).then_some(*place));
         }
+
         let is_reported = async || {
             let status = self.home().status().await;
             status
@@ -245,6 +265,7 @@ impl Story<'_> {
                 .then_some(())
                 .ok_or(status.problems)
         };
+
         if !self.settings.fails_over {
             assert!(is_reported().await.is_err(), "the watch raises no false alarm: {written:?}");
         } else if written.iter().any(|place| self.is_in_ledger(*place)) && self.one_in(3) {
@@ -264,6 +285,7 @@ impl Story<'_> {
             copy: Box::new(Fetched { end, chain, source_end: end.plus(1), ..Fetched::default() }),
             batches: placed(&foreign_batch(1)?, end.get().cast_signed(), 0)?.bytes().clone(),
         };
+
         let outcome = leader.handle.submit(group, command, Duration::from_secs(2)).await.ok()?;
         assert!(matches!(outcome, Outcome::Refused(_)), "a writable log takes no copy: {outcome:?}");
         self.journal.note(Seen::LateCopy, &log);
@@ -279,12 +301,15 @@ impl Story<'_> {
         for place in promotions.keys() {
             before.insert(*place, self.read_stable(old, *place).await);
         }
+
         let refused = old.create_mirror(PATTERN, true).await.not_adopted;
-        let (status, mut left) = (old.status().await, self.topics.borrow().clone());
+        let status = old.status().await;
+        let mut left = self.topics.borrow().clone();
         left.retain(|topic, _| status.channels.iter().all(|channel| channel.name != *topic));
         if self.settings.fails_over && left.contains_key(PLAIN) {
             self.save_lost(&before).await;
         }
+
         // Compaction and trims can remove the last common batch, which is the proof.
         let has_proof = !self.settings.has_retention
             && before.iter().all(|(place, log)| place.0 != PLAIN || !log.records.is_empty());
@@ -295,6 +320,7 @@ impl Story<'_> {
         if !left.contains_key(PLAIN) {
             self.journal.note(Seen::Adopted, &left);
         }
+
         if !left.is_empty() {
             let request = MirrorRequest::Recopy {
                 name: MIRROR.to_owned(),
@@ -307,6 +333,7 @@ impl Story<'_> {
                 .await;
             self.journal.note(Seen::Recopied, &recopied);
         }
+
         self.first_starts.borrow_mut().clear();
         self.start_clients();
         start(&[&self.faults]);
@@ -327,6 +354,7 @@ impl Story<'_> {
             for time in committed_from(&kept, 0) {
                 lost.remove(&time);
             }
+
             if !lost.is_empty() {
                 let saved = committed_from(&self.home().read(("lost.m-plain", place.1)).await, 0);
                 let is_saved = |time: &TimestampMs| saved.iter().filter(|saved| *saved == time).count() == 1;
@@ -341,13 +369,16 @@ impl Story<'_> {
 
     /// Kafka must get exactly the committed records behind the promotion point, in their order.
     pub(super) async fn return_to_kafka(&self, promotions: &Promotions) {
-        let (new, kafka, mut tails) = (self.home(), self.standby(), Vec::new());
+        let new = self.home();
+        let kafka = self.standby();
+        let mut tails = Vec::new();
         self.fence(new).await;
         for (place, stated) in promotions {
             let tail =
                 committed_from(&self.read_stable(new, *place).await, stated.end.unwrap_or_default().get());
             tails.push((*place, self.read_stable(kafka, *place).await.end, tail));
         }
+
         self.copy_tail(new, "").await;
         for (place, end, tail) in tails.into_iter().filter(|((topic, _), ..)| *topic != KEYS) {
             let found = committed_from(&kafka.read(place).await, end);
@@ -361,11 +392,12 @@ impl Story<'_> {
 
     /// Repeats `copy-tail` or `failback` until it succeeds, while answers get lost and a node may crash.
     async fn copy_tail(&self, from: &Cluster, prefix: &str) {
-        let (client, to) =
-            (from.tool.client(), TailDestination { to: MIRROR.to_owned(), prefix: prefix.to_owned() });
+        let client = from.tool.client();
+        let to = TailDestination { to: MIRROR.to_owned(), prefix: prefix.to_owned() };
         for cluster in [self.home(), self.standby()] {
             cluster.behaviour().is_unreliable = true;
         }
+
         let is_done = |report: &mirror::JobReport| {
             let mut report = report.clone();
             // It rightly fails if tombstones of the tail have expired.
@@ -374,6 +406,7 @@ impl Story<'_> {
                 .retain(|one| one.channel != KEYS || !prefix.is_empty() || !self.settings.has_short_deadline);
             report.outcome() == JobOutcome::Ok
         };
+
         let attempt = async || {
             let result = match prefix.is_empty() && self.one_in(2) {
                 true => from.failback().await,
@@ -386,6 +419,7 @@ impl Story<'_> {
                 other => Err(format!("{other:?}")),
             }
         };
+
         let crash = async {
             self.time.pass(self.between(0, 400)).await;
             let cluster = self.pick(&[self.home(), self.standby()]).filter(|_| self.one_in(2))?;

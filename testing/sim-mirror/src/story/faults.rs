@@ -24,12 +24,14 @@ impl Story<'_> {
     /// A fault of one cluster, more often of the one that copies.
     pub(super) async fn strike(&self) -> Option<()> {
         let cluster = if self.one_in(3) { self.home() } else { self.standby() };
-        let (nodes, ms) = (0..cluster.shape.nodes, self.between(100, 3_500));
+        let nodes = 0..cluster.shape.nodes;
+        let ms = self.between(100, 3_500);
         let node = self.between(0, nodes.end - 1);
         let lasts = async |seen| {
             self.journal.note(seen, &format_args!("{cluster:?} node {node} for {ms} ms"));
             self.time.pass(ms).await;
         };
+
         match self.between(0, 11) {
             0..=2 => {
                 let seed = self.between(0, 1 << 32);
@@ -83,6 +85,7 @@ impl Story<'_> {
             let (log, _) = cluster.leader(self.any_place(&[PLAIN, KEYS])?)?;
             cluster.behaviour().log(log).elect();
         }
+
         let group = self.pick(&cluster.any_server()?.handle.groups()).filter(|_| cluster.shape.nodes > 1)?;
         cluster.call(Request::TransferLeader { group, to }).await.ok()?;
         self.journal.note(Seen::LeaderChange, &(cluster, group, to));
@@ -94,7 +97,8 @@ impl Story<'_> {
         let handle = cluster.server(any.handle.leader(GroupId::META)?.get())?.handle;
         let catalogue = handle.catalogue();
         let group = catalogue.channel_of(log.generation)?.group(log.partition)?;
-        let (child, replication) = (catalogue.next_group(), catalogue.group(group)?.replication);
+        let child = catalogue.next_group();
+        let replication = catalogue.group(group)?.replication;
         let plan = SplitPlan { child, replication, logs: [log].into() };
         let command = Command::Meta(MetaCommand::PlanSplit { group, plan });
         let outcome = handle.submit(GroupId::META, command, Duration::from_secs(2)).await.ok()?;
@@ -104,14 +108,16 @@ impl Story<'_> {
     /// Takes a backup, and may leave the older records of a topic to the archive.
     async fn back_up(&self, cluster: &Cluster) -> Option<()> {
         if self.one_in(2) {
-            let (channel, set) =
-                (PLAIN.to_owned(), vec![("local.retention.ms".to_owned(), "1000".to_owned())]);
+            let channel = PLAIN.to_owned();
+            let set = vec![("local.retention.ms".to_owned(), "1000".to_owned())];
             cluster
                 .call(Request::ConfigureChannel { channel, partitions: None, set, reset: Vec::new() })
                 .await
                 .ok()?;
         }
-        let (seed, timeout) = (self.time.now_ms(), Duration::from_secs(10));
+
+        let seed = self.time.now_ms();
+        let timeout = Duration::from_secs(10);
         let options = backup::Options {
             name: format!("at-{seed}"),
             channels: Vec::new(),
@@ -120,6 +126,7 @@ impl Story<'_> {
             timeout,
             seed,
         };
+
         match Box::pin(backup::take(&cluster.tool.client(), options, &())).await {
             Ok(_) => self.journal.note(Seen::Backup, &cluster),
             Err(error) => self.journal.say(&error),
@@ -129,7 +136,8 @@ impl Story<'_> {
 
     /// Keeps the mirror from its source for a while, in some runs beyond the deadline of compaction.
     pub(super) async fn disturb_mirror(&self) -> Option<()> {
-        let (source, copy) = (self.home(), self.standby());
+        let source = self.home();
+        let copy = self.standby();
         let ms = match self.settings.has_short_deadline {
             true => self.between(2 * SHORT_DEADLINE_MS, 3 * SHORT_DEADLINE_MS),
             false => self.between(500, 7_000),
@@ -139,12 +147,14 @@ impl Story<'_> {
             self.time.pass(ms).await;
         };
         let is_kafka = source.shape.product != Product::Tidelog;
+
         if is_kafka && self.one_in(3) {
             let log = self.stall_followers()?;
             self.time.pass(ms).await;
             source.behaviour().log(log).resume_followers();
             return Some(());
         }
+
         let kind = self.between(0, 6);
         let meanwhile = async {
             if is_kafka && kind > 2 && self.one_in(2) {
@@ -210,22 +220,27 @@ impl Story<'_> {
         self.home().behaviour().log(log).forget_start(saved.cast_signed());
         self.home().behaviour().restarts += 1;
         self.journal.note(Seen::EarlierStart, &(place, saved));
+
         let verified = self.verify_under_load().await;
         self.home().behaviour().log(log).delete_again();
         verified
     }
 
     pub(super) async fn change_topics(&self) -> Option<()> {
-        let (source, has_extra) = (self.home(), self.topics.borrow().contains_key(EXTRA));
+        let source = self.home();
+        let has_extra = self.topics.borrow().contains_key(EXTRA);
         let partitions = self.topics.borrow().get(PLAIN)? + 1;
         match self.between(0, 7) {
             0 if partitions <= 3 => {
-                let (channel, set, reset) = (PLAIN.to_owned(), Vec::new(), Vec::new());
+                let channel = PLAIN.to_owned();
+                let set = Vec::new();
+                let reset = Vec::new();
                 let request = Request::ConfigureChannel { channel, partitions: Some(partitions), set, reset };
                 let grow = async || {
                     drop(source.call(request.clone()).await);
                     source.try_read((PLAIN, partitions - 1)).await
                 };
+
                 self.time.until("a channel grows", grow).await;
                 self.topics.borrow_mut().insert(PLAIN, partitions);
                 self.journal.note(Seen::MorePartitions, &partitions);
@@ -263,6 +278,7 @@ impl Story<'_> {
         let generation = source.try_read((EXTRA, 0)).await.ok()?.log.generation;
         self.is_rewritten.set(true);
         self.journal.note(Seen::Recreation, &generation);
+
         let delete = async || {
             let answer = source
                 .call(Request::DeleteChannel { name: EXTRA.to_owned(), generation: Some(generation) })
@@ -272,6 +288,7 @@ impl Story<'_> {
             };
             (0..source.shape.nodes).all(is_gone).then_some(()).ok_or(answer)
         };
+
         self.time.until("a channel is deleted", delete).await;
         if source.shape.product == Product::OldKafka {
             // Without topic ids, only the comparison on a new connection can notice it.
@@ -283,7 +300,8 @@ impl Story<'_> {
 
     /// An unclean election of Kafka.
     async fn truncate(&self) {
-        let (source, records) = (self.home(), self.pick(&[1, 2, 4]).unwrap_or(1));
+        let source = self.home();
+        let records = self.pick(&[1, 2, 4]).unwrap_or(1);
         let log = source.read((EXTRA, 0)).await.log;
         self.is_rewritten.set(true);
         source.behaviour().log(log).add_doomed_tail(records);

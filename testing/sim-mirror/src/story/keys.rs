@@ -14,7 +14,8 @@ impl Story<'_> {
         clusters.retain(|cluster| cluster.shape.encrypts != Encrypts::Never);
         let step = async || {
             let cluster = self.pick(&clusters)?;
-            let (admin, server) = (cluster.tool.client(), cluster.any_server()?);
+            let admin = cluster.tool.client();
+            let server = cluster.any_server()?;
             let to = master_id(self.pick(&Vec::from_iter(cluster.settings.encryption.masters.clone()))?);
             let (seen, done) = match server.handle.catalogue().master_key() {
                 None => (
@@ -28,6 +29,7 @@ impl Story<'_> {
             };
             done?.ok().map(|_| self.journal.note(seen, cluster))
         };
+
         if !clusters.is_empty() {
             self.repeat(&self.faults, 10_000, step).await;
         }

@@ -57,22 +57,26 @@ impl Story<'_> {
     }
 
     async fn audit(&self) -> Result<(), String> {
-        let (copy, mut all) = (self.standby(), BTreeMap::new());
+        let copy = self.standby();
+        let mut all = BTreeMap::new();
         let status = copy.status().await;
         for place in self.places() {
             all.insert(place, self.judge(place, &status).await?);
         }
+
         let needs_recopy = |one: &Settled| one.difference.is_some() || one.state == CopyState::Halted;
         let wrong: BTreeSet<_> = all
             .iter()
             .filter(|(_, one)| needs_recopy(one))
             .map(|((topic, _), _)| (*topic).to_owned())
             .collect();
+
         if wrong.is_empty() {
             self.compare_groups()
                 .await
                 .map_err(|difference| format!("{difference}; {:?}", status.problems))?;
         }
+
         let report = copy.verify().await?;
         for (place, one) in &all {
             let outcome = outcome_in(&report, *place);
@@ -90,9 +94,11 @@ impl Story<'_> {
                 self.journal.note(Seen::EqualCopy, place);
             }
         }
+
         if wrong.is_empty() {
             return (report.outcome() == JobOutcome::Ok).then_some(()).ok_or_else(|| format!("{report:?}"));
         }
+
         copy.mirror(MirrorRequest::Recopy {
             name: MIRROR.to_owned(),
             topics: wrong.iter().cloned().collect(),
@@ -105,7 +111,8 @@ impl Story<'_> {
 
     /// Checks one copy. Fails while the mirror still has work with it.
     async fn judge(&self, place: Place, status: &MirrorStatus) -> Result<Settled, String> {
-        let (state, problems) = (state_in(status, place), &status.problems);
+        let state = state_in(status, place);
+        let problems = &status.problems;
         // Nobody knows when an adopted log was complete, so each gap is a cause for doubt.
         let has_gaps =
             self.standby().name == self.world.old.name && (self.settings.fails_over || place.0 == KEYS);
@@ -115,12 +122,14 @@ impl Story<'_> {
             !has_doubt || self.may_halt(place.0),
             "no copy halts without a cause: {place:?} is {state:?}: {problems:?}"
         );
+
         let copy = self.standby().try_read(place).await.map_err(|error| format!("{error}; {problems:?}"))?;
         let source = self.home().try_read(place).await?;
         match self.is_in_ledger(place) {
             true => self.ledger.borrow().check_records(place, &copy),
             false => check_one_history(place, &copy, &source),
         }
+
         check_epochs(place, &copy);
         let difference = copy.difference(&source, place.0 == KEYS);
         let has_arrived = (copy.stable, copy.end) == (source.end, source.end);
@@ -138,11 +147,14 @@ impl Story<'_> {
 
     /// Compares the offsets of the consumer group, the starts of the queues, and the rule of the reader.
     pub(super) async fn compare_groups(&self) -> Result<(), String> {
-        let (source, copy) = (self.home(), self.standby());
+        let source = self.home();
+        let copy = self.standby();
         let commits = async |of: &Cluster| {
             self.time.until("offsets can be read", async || of.commits(BILLING).await.ok_or(of.name)).await
         };
-        let (theirs, own) = (commits(source).await, commits(copy).await);
+        let theirs = commits(source).await;
+        let own = commits(copy).await;
+
         // An adopted channel keeps a commit that a failover has lost.
         if theirs.iter().any(|(place, commit)| own.get(place) != Some(commit)) {
             return Err(format!("the commits are {own:?}, at the source {theirs:?}"));
@@ -151,7 +163,9 @@ impl Story<'_> {
             let starts = async |of: &Cluster| {
                 self.time.until("queues can be read", async || queue_starts(of).await.ok_or(of.name)).await
             };
-            let (theirs, own) = (starts(source).await, starts(copy).await);
+            let theirs = starts(source).await;
+            let own = starts(copy).await;
+
             // The same holds for a queue that was never copied.
             let is_lost = theirs.is_empty() && self.settings.fails_over && copy.name == self.world.old.name;
             if own != theirs && !is_lost {
@@ -159,6 +173,7 @@ impl Story<'_> {
             }
             self.journal.note(Seen::QueueCopied, &own);
         }
+
         let rules = copy.done(Request::Access(AccessRequest::Acls)).await;
         if !matches!(&rules, Answer::Acls(rules) if rules_of_reader().iter().all(|rule| rules.contains(rule)))
         {
@@ -184,16 +199,19 @@ impl Story<'_> {
         let source = self.home().read(place).await;
         let mut bases: Vec<i64> = source.data().map(|batch| batch.header().base_offset).collect();
         bases.pop();
+
         let base = self.pick(&bases)?;
         self.home().behaviour().forged = Some((source.log, base));
         let report = self.standby().verify().await;
         self.home().behaviour().forged = None;
+
         let is_equal = async || {
             let again = self.standby().verify().await?;
             let outcome = outcome_in(&again, place).filter(|outcome| *outcome <= JobOutcome::Behind);
             outcome.ok_or_else(|| format!("{again:?}"))
         };
         self.time.until("verify ends its own halt", is_equal).await;
+
         let outcome = outcome_in(&report.ok()?, place);
         assert!(outcome != Some(JobOutcome::Ok), "verify finds a wrong copy: {place:?} differs at {base}");
         (outcome == Some(JobOutcome::Different))
@@ -208,6 +226,7 @@ async fn queue_starts(cluster: &Cluster) -> Option<BTreeMap<u32, u64>> {
         .run(|broker| async move { Box::pin(broker.queues().describe(JOBS)).await });
     let Some(info) = described.await.ok()?.ok()? else { return Some(BTreeMap::new()) };
     let mut starts = BTreeMap::new();
+
     for queue in &info.queues {
         let partition = queue.log.partition.get();
         let log = cluster.try_read((PLAIN, partition)).await.ok()?;

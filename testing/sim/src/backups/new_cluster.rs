@@ -75,7 +75,9 @@ pub struct RestoredLog {
 /// # Errors
 /// Why the restore has failed, or is not complete.
 pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<RestoredCluster, String> {
-    let (nodes, zones, maintenance_micros) = (settings.backups.new_nodes, "-", 2 * LIMIT_MICROS);
+    let nodes = settings.backups.new_nodes;
+    let zones = "-";
+    let maintenance_micros = 2 * LIMIT_MICROS;
     let settings = Settings {
         nodes,
         zones,
@@ -90,15 +92,15 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
         },
         ..settings.clone()
     };
+
     let mut chance = Chance::new(settings.seed).fork(574);
-    let (processes, links) =
-        (Processes::new(chance.fork(1), 100), Links::new(chance.fork(2), settings.network));
-    let (store, tool) = (
-        Arc::new(Store::new(chance.fork(3))),
-        Tool::new(processes.begin(Arc::default()), chance.fork(4), 200),
-    );
+    let processes = Processes::new(chance.fork(1), 100);
+    let links = Links::new(chance.fork(2), settings.network);
+    let store = Arc::new(Store::new(chance.fork(3)));
+    let tool = Tool::new(processes.begin(Arc::default()), chance.fork(4), 200);
     links.heal();
     store.calm_down();
+
     let voters: Vec<NodeId> = (0..nodes).map(NodeId).collect();
     let start = |id: &NodeId| {
         let mut node =
@@ -108,6 +110,7 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
         tool.add(&node);
         node
     };
+
     let nodes: Vec<SimNode> = voters.iter().map(start).collect();
     let started = run_until(&processes, &links, |started| {
         let is_prepared = |node: &NodeHandle| {
@@ -115,6 +118,7 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
         };
         (started.len() == nodes.len() && started.iter().all(is_prepared)).then(|| started.to_vec())
     });
+
     let result = started.and_then(|handles| {
         let executor: &dyn Executor = &tool.process;
         let storage = store.scanner.watch("the tool", &SimDisk::new(0));
@@ -123,6 +127,7 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
         let mut result = executor.start(Box::pin(work));
         run_until(&processes, &links, |_| result.try_recv().ok())?
     });
+
     drop(processes.kill(tool.process.number));
     for node in nodes {
         links.leave(node.id);
@@ -165,13 +170,16 @@ async fn restore_and_read(
 ) -> Result<RestoredCluster, String> {
     let ArchiveInfo { cluster, origin, .. } = archive_of(&tool).await?;
     let options = Options { backup: Some(name.parse()?), ..Options::default() };
-    let (client, own) = (tool.client(), ArchiveId { cluster, origin });
+    let client = tool.client();
+    let own = ArchiveId { cluster, origin };
     let restored = restore::run(&client, &archive, own, options, scratch, Arc::new(())).await;
     let restored = restored.map_err(|error| error.to_string())?;
     if !restored.complete {
         return Err(format!("{restored:?}"));
     }
-    let (mut logs, commits) = (BTreeMap::new(), read_commits(&tool).await?);
+
+    let mut logs = BTreeMap::new();
+    let commits = read_commits(&tool).await?;
     for partition in &restored.partitions {
         let mut log = loop {
             if let Some(log) = read_log(&tool, &nodes, &partition.channel, partition.log).await {
@@ -204,12 +212,14 @@ fn is_upgraded(node: &NodeHandle) -> bool {
 async fn read_commits(
     tool: &Tool,
 ) -> Result<BTreeMap<(String, i32), BTreeMap<String, (i64, String)>>, String> {
-    let (mut names, mut commits) = (Vec::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+    let mut names = Vec::new();
+    let mut commits = BTreeMap::<_, BTreeMap<_, _>>::new();
     for stored_by in archive_of(tool).await?.groups {
         let listed = tool.call(Request::Consumers(ConsumerRequest::List { stored_by }), Bytes::new()).await;
         let Ok(Answer::ConsumerGroups(groups)) = listed else { return Err(format!("{listed:?}")) };
         names.extend(groups.into_iter().map(|group| group.name));
     }
+
     for name in names {
         // Only its coordinator answers.
         for broker in tool.brokers().into_iter().cycle() {
@@ -225,6 +235,7 @@ async fn read_commits(
                         .insert(name.clone(), commit);
                 }
             }
+
             if found.error_code == ErrorCode::NONE {
                 break;
             }
@@ -239,15 +250,17 @@ async fn read_log(tool: &Tool, nodes: &[NodeHandle], channel: &str, log: LogId) 
     let leader = tool.leader(channel, log)?;
     let broker = tool.brokers().into_iter().find(|broker| broker.node() == leader)?;
     let node = nodes.iter().find(|node| node.identity().node == leader)?;
-    let (catalogue, offsets) = (node.catalogue(), node.log_start(log)?..node.reader(log)?.end());
-    let (group, share_groups) =
-        (catalogue.channel_of(log.generation)?.group(log.partition)?, catalogue.share_groups());
+    let catalogue = node.catalogue();
+    let offsets = node.log_start(log)?..node.reader(log)?.end();
+    let group = catalogue.channel_of(log.generation)?.group(log.partition)?;
+    let share_groups = catalogue.share_groups();
     let queue_of = |queue| {
         let stored =
             node.readers().queues(group)?.read(|all| all.all().get(&QueueKey { log, queue }).cloned());
         let new = || Queue::at(Offset::ZERO, TimestampMs::ZERO);
         Some((share_groups.owner(queue)?.0.to_owned(), stored.unwrap_or_else(new)))
     };
+
     let queues = share_groups.of_channel(channel).filter_map(queue_of).collect();
     Some(RestoredLog {
         channel: catalogue.name_of(log.generation)?.to_owned(),
@@ -267,7 +280,8 @@ async fn fetch_all(
     offsets: &Range<Offset>,
     isolation: Isolation,
 ) -> Option<BTreeMap<Offset, Record>> {
-    let (mut offset, mut all) = (offsets.start, BTreeMap::new());
+    let mut offset = offsets.start;
+    let mut all = BTreeMap::new();
     loop {
         let request = FetchRequest {
             log,
@@ -278,6 +292,7 @@ async fn fetch_all(
             any_replica: false,
             isolation,
         };
+
         let fetched = broker.records().fetch(&request, &mut Unlimited).await.ok()?;
         for mut batches in fetched.batches {
             while let Some(batch) = AnyBatch::take_first(&mut batches, BatchLimits::CAP).ok()? {
@@ -285,6 +300,7 @@ async fn fetch_all(
                 all.extend(found.into_iter().map(|record| (record.offset, record)));
             }
         }
+
         if fetched.next_offset <= offset {
             return Some(all.split_off(&offsets.start));
         }

@@ -38,10 +38,12 @@ impl Scheduled {
     /// Starts the task on the process that runs on `node` now.
     pub(super) fn start_on(&self, node: &SimNode, seed: u64) {
         let Some(Running { process, broker, handle: Some(handle), .. }) = &node.running else { return };
-        let (executor, clock) = (Arc::new(process.clone()), Arc::new(process.clone()));
+        let executor = Arc::new(process.clone());
+        let clock = Arc::new(process.clone());
         let client = AdminClient::new(Arc::<Broker>::clone(broker), executor, clock);
         let task = schedule::run(client, handle.clone(), |due| format!("{:015}", due.get()), seed);
-        let (mut has_ended, mut stopping) = (self.has_ended.subscribe(), handle.watch_stopping());
+        let mut has_ended = self.has_ended.subscribe();
+        let mut stopping = handle.watch_stopping();
         process.spawn(Box::pin(async move {
             tokio::select! {
                 biased;
@@ -75,14 +77,16 @@ impl World {
         let Some(scheduled) = self.backups.as_mut().and_then(|backups| backups.scheduled.as_mut()) else {
             return;
         };
-        let (now, handles) =
-            (self.schedule.now(), Vec::from_iter(self.nodes.values().filter_map(SimNode::handle)));
+        let now = self.schedule.now();
+        let handles = Vec::from_iter(self.nodes.values().filter_map(SimNode::handle));
         let before = std::mem::replace(&mut scheduled.looked_at, now);
+
         if let Some(time) = handles.iter().filter_map(|node| node.cluster_time()).max()
             && scheduled.reached.range(time..).next().is_none()
         {
             scheduled.reached.insert(time, before);
         }
+
         let cluster = handles.iter().find_map(|node| node.archive_id());
         for (name, due) in self.store.names().iter().filter_map(|object| manifest_of(object)) {
             let Some(cluster) = cluster.filter(|_| !scheduled.complete.contains_key(&due)) else { continue };
@@ -92,6 +96,7 @@ impl World {
             self.trace.words(now, "backup", &format!("{name}: complete"));
             self.coverage.note(Seen::ScheduledBackupTaken);
         }
+
         let misses =
             |node: &&NodeHandle| node.archive_report().is_some_and(|own| own.missed_backup.is_some());
         let is_late = |backup: &Complete| self.calm && backup.period.began >= self.calm_since;

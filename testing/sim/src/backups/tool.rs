@@ -92,7 +92,9 @@ impl Tool {
         request: Request,
         payload: Bytes,
     ) -> Result<Answer, RequestError> {
-        let (began, mut is_uncertain, mut last) = (self.process.time(), false, "no node runs".to_owned());
+        let began = self.process.time();
+        let mut is_uncertain = false;
+        let mut last = "no node runs".to_owned();
         while self.process.time() < began.after(REQUEST_MICROS) && (request.is_repeatable() || !is_uncertain)
         {
             if let Some(answer) = self.attempt(target, request.clone(), payload.clone()) {
@@ -111,16 +113,19 @@ impl Tool {
                         }
                     }
                     Ok(Err(_)) | Err(_) => {
-                        (is_uncertain, last) = (request.has_side_effects(), "no answer".to_owned());
+                        is_uncertain = request.has_side_effects();
+                        last = "no answer".to_owned();
                     }
                 }
             }
+
             self.choose_another_node();
             if let Target::Leader(leader) = &mut target {
                 *leader = None;
             }
             self.process.sleep(PAUSE).await;
         }
+
         let kind =
             if is_uncertain { RequestErrorKind::MayHaveCommitted } else { RequestErrorKind::Unavailable };
         Err(RequestError { kind, code: None, message: format!("{}: {last}", request.name()), reply: None })
@@ -133,23 +138,29 @@ impl Tool {
         request: Request,
         payload: Bytes,
     ) -> Option<oneshot::Receiver<Result<Answer, ErrorReply>>> {
-        let (mut state, now) = (self.state(), self.process.time());
+        let mut state = self.state();
+        let now = self.process.time();
         let node = match target {
             Target::Any | Target::Leader(None) => state.preferred,
             Target::Leader(Some(node)) | Target::Only(node) => node,
         };
         let (process, broker) = state.nodes.get(&node).filter(|(process, _)| process.is_alive())?.clone();
-        let (broker, mut arrives) = (broker.upgrade()?, now.after(state.chance.duration(self.delay_micros)));
+        let broker = broker.upgrade()?;
+        let mut arrives = now.after(state.chance.duration(self.delay_micros));
+
         if !payload.is_empty() {
             arrives = arrives.max(state.batch_arrives);
             state.batch_arrives = arrives;
         }
-        let (is_lost, (done, answer)) = (state.chance.one_in(LOST_ONE_IN), oneshot::channel());
+
+        let is_lost = state.chance.one_in(LOST_ONE_IN);
+        let (done, answer) = oneshot::channel();
         let serve = async move {
             // The Rust client asks all nodes for metadata, so one that is behind hides no channel.
             if matches!(request, Request::Metadata { .. }) {
                 broker.catch_up_catalogue().await;
             }
+
             let answer = match target {
                 Target::Only(_) => broker.call_node(node, request).await,
                 Target::Any | Target::Leader(_) => broker.call(request, payload).await,

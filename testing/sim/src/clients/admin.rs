@@ -104,7 +104,8 @@ impl Admin {
 
     /// Sends a random change of an active channel, or none.
     fn change(&mut self, channel: &ChannelInfo, context: &mut Context<'_>) {
-        let (settings, partitions) = (context.settings, context.settings.partitions);
+        let settings = context.settings;
+        let partitions = context.settings.partitions;
         let grows = settings.queues.grows_from_micros.is_some_and(|from| context.now.0 >= from);
         if grows && u32::try_from(channel.partitions.len()).is_ok_and(|count| count < partitions) {
             return context.send(None, Request::AddPartitions { name: channel.name.clone(), partitions });
@@ -112,6 +113,7 @@ impl Admin {
         if context.calm || settings.admin_micros == 0 {
             return;
         }
+
         let name = channel.name.clone();
         match context.chance.below(8) {
             0 | 1 => {
@@ -144,7 +146,9 @@ fn creation(name: String, context: &mut Context<'_>) -> Request {
         replicas = Some(1);
         context.asked_for_one_replica = true;
     }
-    let (queues, segment_bytes) = (&settings.queues, Some(settings.segment_bytes));
+
+    let queues = &settings.queues;
+    let segment_bytes = Some(settings.segment_bytes);
     let partitions = if queues.grows_from_micros.is_some() { 1 } else { settings.partitions };
     let has_limits = !context.calm && !context.chance.one_in(4);
     let mut own = settings.limits();
@@ -156,18 +160,21 @@ fn creation(name: String, context: &mut Context<'_>) -> Request {
 /// A random change of a user, or of a permission for a channel.
 fn access(channel: String, marker: Option<Marker>, chance: &mut Chance) -> AccessRequest {
     let name = format!("user-{}", chance.below(4));
-    let (salt, key) = (scram::salt(CLUSTER, &name), u8::try_from(chance.below(256)).unwrap_or(0));
+    let salt = scram::salt(CLUSTER, &name);
+    let key = u8::try_from(chance.below(256)).unwrap_or(0);
     let keys = |bytes: usize| PasswordKeys {
         salt: salt.clone(),
         iterations: ITERATIONS,
         stored_key: marker.map_or_else(|| vec![key; bytes], |marker| marker.repeat(bytes / marker.len())),
         server_key: vec![key; bytes],
     };
+
     let resource = Resource { kind: ResourceKind::Channel, name: channel };
     let operations = chance.pick(&Operation::ALL).into_iter().collect();
     let rule = if key.is_multiple_of(3) { Acl::deny } else { Acl::allow };
     let from = "2001:db8::/32".parse().ok().filter(|_| key.is_multiple_of(4));
     let acl = Acl { from, ..rule(Principal::User(name.clone()), resource, operations) };
+
     match chance.below(4) {
         0 => AccessRequest::SetUser {
             name,

@@ -59,6 +59,7 @@ impl Attempt {
                 Response::Produced(vec![Produced { log: Some(log), result, is_behind: false }])
             });
         }
+
         let plain =
             PartitionBatch::new(ChannelRef::Uuid(self.channel), log.partition.get().cast_signed(), records);
         let batch = PartitionBatch { condition: Some(self.condition), ..plain };
@@ -142,6 +143,7 @@ impl Appender {
         let is_in_headers = context.chance.one_in(2) && (is_enabled || !context.calm);
         let mut shape = Shape::of(context);
         shape.expected = is_in_headers.then_some(expectation.expected);
+
         let name = BatchName { producer: self.id?, sequence: self.sequences.get(&log).copied().unwrap_or(0) };
         let stamp = ProducerStamp { id: name.producer, epoch: 0, first_sequence: name.sequence };
         let batch = conditional(stamp, shape, context.chance)?;
@@ -152,6 +154,7 @@ impl Appender {
             is_binding: is_enabled || !is_in_headers,
             known_until: context.now.after(delivery_timeout(context.settings)),
         };
+
         let condition =
             if is_in_headers { Condition::InHeaders } else { Condition::EndsAt(expectation.expected) };
         let is_native = context.chance.one_in(if is_in_headers { 4 } else { 2 });

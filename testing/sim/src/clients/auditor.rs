@@ -74,19 +74,23 @@ impl Auditor {
         {
             let replicas = |log| context.nodes.iter().map(move |node| (log, *node));
             self.left = Some(known.logs.ids().into_iter().flat_map(replicas).collect());
-            (self.next, self.failures) = (None, 0);
+            self.next = None;
+            self.failures = 0;
         }
+
         let (log, node) = match &self.left {
             Some(left) if self.has_last_offset => left.last().copied().unzip(),
             Some(_) => return self.ask_offset(true, context),
             None if context.chance.one_in(4) => return self.ask_offset(context.chance.one_in(4), context),
             None => {
                 if self.log.is_none() || context.chance.one_in(25) {
-                    (self.log, self.next) = (context.chance.pick(&known.logs.ids()), None);
+                    self.log = context.chance.pick(&known.logs.ids());
+                    self.next = None;
                 }
                 (self.log, None)
             }
         };
+
         if let Some(log) = log {
             context.send(node, Request::Transaction(TransactionRequest::Read { log, from: self.next }));
         }
@@ -99,6 +103,7 @@ impl Auditor {
 
     fn next_replica(&mut self) {
         self.left.as_mut().and_then(Vec::pop);
-        (self.next, self.failures) = (None, 0);
+        self.next = None;
+        self.failures = 0;
     }
 }

@@ -32,7 +32,8 @@ pub(super) struct Shape {
 
 impl Shape {
     pub(super) fn of(context: &Context<'_>) -> Self {
-        let (settings, queues) = (context.settings, &context.settings.queues);
+        let settings = context.settings;
+        let queues = &context.settings.queues;
         let has_keys =
             settings.tombstones_ms.is_some() || queues.groups.iter().any(|group| group.orders_by_key);
         Self {
@@ -122,6 +123,7 @@ fn build(
         let mut value =
             chance.draw().to_le_bytes().repeat(usize::try_from(chance.between(1, words_max)).ok()?);
         value.extend(marker.into_iter().flatten());
+
         let value = (!has_keys || !chance.one_in(5)).then_some(value.as_slice());
         let due = due_near.and_then(|now| delivery_time(now, chance)).map(|time| time.to_string());
         let header = due.as_ref().map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes())));

@@ -45,6 +45,7 @@ impl Client for Configurator {
             (true, true) => self.last_request(),
             (false, _) => None,
         };
+
         if let Some(request) = request {
             if let Request::Configure { changes, .. } = &request
                 && matches!(changes.get(Setting::DeleteRetentionMs.name()), Some(SettingChange::Reset))
@@ -89,7 +90,9 @@ impl Configurator {
         if !self.defaults.is_empty() && (self.quota.is_none() || chance.one_in(2)) {
             return Some(Request::Configure { name: PREFIX.to_owned(), changes: self.defaults.clone() });
         }
-        let (entity, rate) = (Entity::of_texts(Some(METERED), None), self.quota?);
+
+        let entity = Entity::of_texts(Some(METERED), None);
+        let rate = self.quota?;
         let change = QuotaChange { entity, produce: RateChange::Set(rate), consume: RateChange::Keep };
         Some(Request::Access(AccessRequest::ChangeQuota { change: Box::new(change), dry_run: false }))
     }
@@ -97,7 +100,8 @@ impl Configurator {
 
 /// Sets, raises, switches off or resets one of the run's settings.
 fn change(context: &mut Context<'_>) -> Option<Request> {
-    let (limits, chance) = (context.settings.limits(), &mut *context.chance);
+    let limits = context.settings.limits();
+    let chance = &mut *context.chance;
     let (setting, value) = chance.pick(&limits.iter().collect::<Vec<_>>())?;
     let change = match (chance.below(4), value.parse::<u64>()) {
         (0, _) => SettingChange::Reset,
@@ -105,6 +109,7 @@ fn change(context: &mut Context<'_>) -> Option<Request> {
         (2, Ok(number)) => SettingChange::Set((number * 2).to_string()),
         (_, _) => SettingChange::Set(value.clone()),
     };
+
     let channel = channel_name(chance.below(context.settings.channels));
     let name = if chance.one_in(2) { channel } else { chance.pick(&PREFIXES)?.to_owned() };
     Some(Request::Configure { name, changes: [(setting.name().to_owned(), change)].into() })

@@ -90,8 +90,10 @@ impl Connections {
 impl World {
     /// A client sends a request. It connects first if necessary.
     pub(super) fn send(&mut self, client: ClientId, node: NodeId, request: Request) {
-        let (now, connections) = (self.schedule.now(), &mut self.connections);
+        let now = self.schedule.now();
+        let connections = &mut self.connections;
         connections.calls += 1;
+
         let number = connections.calls;
         connections.newest.insert(client, number);
         let connection = connections.open.entry((client, node)).or_insert_with(|| {
@@ -99,15 +101,18 @@ impl World {
             let waiting = VecDeque::new();
             Connection { number, waiting, request_arrives: now, response_arrives: now, is_broken: false }
         });
+
         // These wait for the other members.
         let is_long = matches!(request, Request::Group(_, GroupRequest::Join(_) | GroupRequest::Sync(_)));
         let deadline =
             now.after(self.settings.request_micros).after(if is_long { SESSION_MICROS } else { 0 });
+
         // Offsets of transactions are rare among the requests, and a rule exists only for late ones.
         let is_offsets = matches!(request, Request::Transaction(TransactionRequest::Stage(..)));
         let late_one_in = self.settings.late_request_one_in / if is_offsets { 10 } else { 1 };
         let call = Arc::new(Call { number, client, node, connection: connection.number, request });
         connection.waiting.push_back((Arc::clone(&call), deadline));
+
         let is_late = !self.calm && self.chance.one_in(late_one_in);
         // A log must still know the producer of a late batch.
         let late = self.chance.below((self.settings.expiry_micros / 6).min(LATE_MICROS_MAX));
@@ -121,7 +126,8 @@ impl World {
 
     /// A node sends a response.
     pub(crate) fn respond(&mut self, call: Arc<Call>, response: Response) {
-        let (now, delay) = (self.schedule.now(), self.client_delay());
+        let now = self.schedule.now();
+        let delay = self.client_delay();
         let fields = [("node", call.node.get()), ("client", call.client.0), ("number", call.number)];
         self.trace.note(now, "respond", &fields);
         if let Some(connection) = self.unbroken(&call) {
@@ -137,6 +143,7 @@ impl World {
         if breaks && !self.chance.one_in(4) {
             self.reset(Arc::clone(call));
         }
+
         let connection = self.connections.carrying(call)?;
         connection.is_broken |= breaks;
         (!connection.is_broken).then_some(connection)
@@ -192,7 +199,8 @@ impl World {
         let number = call.connection;
         let connection = running.connections.entry(number).or_insert_with(|| {
             let (sender, calls) = unbounded_channel();
-            let (broker, process) = (Arc::clone(&running.broker), running.process.clone());
+            let broker = Arc::clone(&running.broker);
+            let process = running.process.clone();
             running.process.spawn(Box::pin(async move {
                 serve(broker, &process, calls).await;
                 process.report(Report::HangsUp { connection: number });
@@ -216,6 +224,7 @@ impl World {
         if self.connections.carrying(call).is_none() {
             return Ok(());
         }
+
         let Some(closed) = self.connections.open.remove(&(call.client, call.node)) else { return Ok(()) };
         let unnoticed = if self.chance.one_in(2) { LATE_MICROS_MAX } else { self.chance.duration(1_000) };
         let delay = closed.request_arrives.0.saturating_sub(self.schedule.now().0) + unnoticed;

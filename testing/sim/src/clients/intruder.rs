@@ -38,8 +38,11 @@ pub(crate) fn table_sizes(seed: u64) -> TableSizes {
     if !chance.one_in(5) {
         return TableSizes::REAL;
     }
+
     let mut tiny = || chance.pick(&[1, 2, 4]).unwrap_or(1);
-    let (producers_kept, former_ids_kept, finished_kept) = (tiny(), 8 * tiny(), tiny());
+    let producers_kept = tiny();
+    let former_ids_kept = 8 * tiny();
+    let finished_kept = tiny();
     TableSizes {
         producers_kept,
         producers_max: 64,
@@ -112,6 +115,7 @@ impl Client for Intruder {
             let is_stored = |one: &Produced| matches!(one.result, Some(Ok(_)));
             context.coverage.add(Seen::ProducersFull, u64::from(results.iter().any(is_full)));
             context.coverage.add(Seen::Forged, u64::from(results.iter().any(is_stored)));
+
             if let Request::Produce { batches, .. } = &call.request {
                 for ((_, batch), produced) in batches.iter().zip(results) {
                     self.check_answer(batch, produced, context)?;

@@ -140,7 +140,8 @@ impl Member {
                 if self.sender.member_id.is_empty() {
                     self.sender.member_id = format!("member-{:x}", context.chance.draw());
                 }
-                (self.sender.epoch, self.is_known) = (0, false);
+                self.sender.epoch = 0;
+                self.is_known = false;
                 Some(self.heartbeat())
             }
             Phase::Syncing(assignments) => Some(GroupRequest::Sync(SyncGroupRequest {
@@ -157,7 +158,8 @@ impl Member {
 
     /// The next step of a member that has its partitions.
     fn work(&mut self, context: &mut Context<'_>) -> Option<GroupRequest> {
-        let (membership, partitions) = (&mut context.oracles.membership, context.settings.partitions);
+        let membership = &mut context.oracles.membership;
+        let partitions = context.settings.partitions;
         if context.calm
             && membership.has_covered(&self.group, partitions, context.now)
             && (self.has_committed_in_calm || self.held.is_empty())
@@ -185,18 +187,22 @@ impl Member {
                 }
             };
         }
+
         if !self.revoked.is_empty() && context.chance.one_in(3) {
             self.held.retain(|share| !self.revoked.contains(share));
             context.oracles.membership.releases(context.id, &std::mem::take(&mut self.revoked));
             self.is_known = false;
         }
+
         let commit = if context.chance.one_in(2) { self.commit(context) } else { None };
         Some(commit.unwrap_or_else(|| self.heartbeat()))
     }
 
     /// Gives up all partitions, and enters `phase`.
     fn resign(&mut self, phase: Phase, context: &mut Context<'_>) {
-        (self.phase, self.held, self.revoked) = (phase, BTreeSet::new(), BTreeSet::new());
+        self.phase = phase;
+        self.held = BTreeSet::new();
+        self.revoked = BTreeSet::new();
         context.oracles.membership.resigns(context.id);
     }
 
@@ -218,8 +224,10 @@ impl Member {
             offset: context.chance.below(1_000).cast_signed(),
             metadata: format!("client {} at {}", context.id.0, context.now),
         }));
+
         // It commits by name. So it does not if it has partitions of two topics with that name.
-        let (first, last) = (self.held.first()?, self.held.last()?);
+        let first = self.held.first()?;
+        let last = self.held.last()?;
         (first.topic == last.topic).then(|| GroupRequest::Commit {
             sender: self.sender.clone(),
             topic: self.topic.clone(),
@@ -244,11 +252,14 @@ impl Member {
 
     /// The leader gives each partition to another member in each epoch. An assignment has a byte for each.
     fn joined(&mut self, joined: JoinGroupResponse, partitions: u32) {
-        (self.sender.member_id, self.sender.epoch) = (joined.member_id, joined.generation_id);
+        self.sender.member_id = joined.member_id;
+        self.sender.epoch = joined.generation_id;
         if joined.error_code == ErrorCode::MEMBER_ID_REQUIRED {
             return;
         }
-        let (count, shift) = (joined.members.len(), usize::try_from(joined.generation_id).unwrap_or(0));
+
+        let count = joined.members.len();
+        let shift = usize::try_from(joined.generation_id).unwrap_or(0);
         let members = joined.members.into_iter().filter(|_| !joined.skip_assignment);
         let assignments = members.enumerate().map(|(place, member)| {
             let all = (0..partitions).filter_map(|partition| u8::try_from(partition).ok());
@@ -263,6 +274,7 @@ impl Member {
         if self.protocol == Protocol::Classic {
             return GroupRequest::Heartbeat(self.sender.clone());
         }
+
         let owned = self.held.iter().map(|share| TopicPartitions {
             topic_id: share.topic.unwrap_or_default(),
             partitions: vec![share.partition],
@@ -285,7 +297,10 @@ impl Member {
         heard: &ConsumerGroupHeartbeatResponse,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
-        (self.phase, self.sender.epoch, self.is_known) = (Phase::Stable, heard.member_epoch, true);
+        self.phase = Phase::Stable;
+        self.sender.epoch = heard.member_epoch;
+        self.is_known = true;
+
         let Some(assigned) = Share::all_in(heard) else { return Ok(()) };
         self.revoked = self.held.difference(&assigned).copied().collect();
         let new: BTreeSet<Share> = assigned.difference(&self.held).copied().collect();

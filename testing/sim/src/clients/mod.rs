@@ -178,21 +178,26 @@ impl Clients {
         for number in 0..settings.producers {
             all.push(Box::new(Producer::new(channel_name(number % settings.channels), settings, chance)));
         }
+
         for _ in 0..settings.readers {
             all.push(Box::<Reader>::default());
         }
+
         let protocols = [Protocol::Classic, Protocol::Consumer].into_iter().filter(|_| settings.members > 0);
         for (protocol, number) in protocols.zip(0..) {
-            let (group, topic) = (format!("{protocol:?}"), channel_name(number % settings.channels));
+            let group = format!("{protocol:?}");
+            let topic = channel_name(number % settings.channels);
             for number in 0..settings.members {
                 let instance_id = chance.one_in(3).then(|| format!("instance-{number}"));
                 all.push(Box::new(Member::new(protocol, &group, &topic, instance_id)));
             }
             all.push(Box::new(GroupTool::new(group, topic)));
         }
+
         if settings.has_guest {
             all.push(Box::<Guest>::default());
         }
+
         for number in 0..settings.transactions.clients {
             // The offset of a deleted channel changes without a commit.
             let role = match (number, settings.deletes_channels()) {
@@ -202,19 +207,23 @@ impl Clients {
             };
             all.push(Box::new(Transactor::new(role, chance)));
         }
+
         if settings.transactions.clients > 0 {
             all.push(Box::<Auditor>::default());
         }
+
         for group in &settings.queues.groups {
             all.push(Box::new(QueueAdmin::new(group)));
             for number in 0..settings.queues.workers {
                 all.push(Box::new(Worker::new(group, number % 2 == 1)));
             }
         }
+
         all.push(Box::new(Configurator::new(settings)));
         if settings.lingers {
             all.push(Box::<Spare>::default());
         }
+
         let numbered = all.into_iter().zip(0..).map(|(client, id)| (ClientId(id), (client, chance.fork(id))));
         let mut clients = Self { all: numbered.collect(), next_batch: None };
         if TableSizes::current() != TableSizes::REAL {
@@ -279,10 +288,12 @@ impl World {
             asked_for_one_replica: false,
             out: Vec::new(),
         };
+
         let done = act(client.as_mut(), &mut context)?;
         if context.asked_for_one_replica {
             self.focused.one_replica_asked = self.schedule.now();
         }
+
         for (node, request) in context.out {
             self.send(id, node, request);
         }

@@ -56,7 +56,10 @@ impl Post {
             value: Some(value.as_slice().into()),
             ..NewRecord::default()
         });
-        let (channel, generation, key) = (&self.channel, Some(self.generation), self.key.to_le_bytes());
+
+        let channel = &self.channel;
+        let generation = Some(self.generation);
+        let key = self.key.to_le_bytes();
         broker
             .append_records(ChannelAppend {
                 channel,
@@ -103,7 +106,8 @@ impl Client for Poster {
             && !context.calm
         {
             let window = context.settings.expiry_micros.min(IDEMPOTENCY_WINDOW.as_secs() * 1_000_000);
-            let (key, records) = (context.chance.draw(), new_records(context));
+            let key = context.chance.draw();
+            let records = new_records(context);
             // The monotonic clock of a node may run fast.
             let known_until = context.now.after(window / 2);
             let is_conditional = context.settings.has_conditions() && context.chance.one_in(2);
@@ -111,6 +115,7 @@ impl Client for Poster {
             let condition = target.map(|(log, _)| context.expectation(log));
             let generation = channel.generation;
             let post = Post { channel: channel.name, generation, key, records, known_until, condition };
+
             for _ in 0..context.chance.between(1, 2) {
                 context.send(None, Request::Post(post.clone()));
             }
@@ -123,7 +128,8 @@ impl Client for Poster {
 fn new_records(context: &mut Context<'_>) -> [(Vec<u8>, Vec<u8>); 2] {
     let marker = context.oracles.encryption.marker;
     [(); 2].map(|()| {
-        let (key, value) = (key(marker, context.chance), context.chance.draw().to_le_bytes());
+        let key = key(marker, context.chance);
+        let value = context.chance.draw().to_le_bytes();
         (key, value.iter().chain(marker.into_iter().flatten()).copied().collect())
     })
 }

@@ -111,6 +111,7 @@ impl Queue {
         if self.resumes.is_some_and(|resumes| now < resumes || !in_flight.is_empty()) {
             return None;
         }
+
         self.resumes = None;
         let next = self.batches.get_mut(place)?;
         let must_wait = match style {
@@ -131,6 +132,7 @@ impl Client for Producer {
         if oldest.any(|oldest| oldest.made.after(timeout) <= context.now) {
             self.give_up(context);
         }
+
         let is_lost = self.id.is_none() || self.needs_metadata;
         if is_lost && self.may_ask.take_if(|time| *time <= context.now).is_some() {
             let metadata = Request::Metadata { name: self.name.clone() };
@@ -160,6 +162,7 @@ impl Client for Producer {
             }
             return Ok(());
         };
+
         let results = if let Response::Produced(results) = response { results } else { Vec::new() };
         let mut results = results.into_iter();
         batches
@@ -168,12 +171,14 @@ impl Client for Producer {
     }
 
     fn waiting(&self) -> Option<String> {
-        let (name, acknowledged) = (&self.name, self.acknowledged_in_calm);
+        let name = &self.name;
+        let acknowledged = self.acknowledged_in_calm;
         if acknowledged < PROGRESS {
             return Some(format!(
                 "a producer of {name} received only {acknowledged} of {PROGRESS} acknowledgements"
             ));
         }
+
         let (partition, first) =
             self.queues.iter().find_map(|(at, queue)| Some((at, queue.batches.front()?)))?;
         Some(format!("a producer waits for the acknowledgement of {:?} in {name}/{partition}", first.name))
@@ -199,7 +204,8 @@ impl Producer {
     /// Gives up all batches. Earlier attempts may still append them, but there are no new ones.
     fn give_up(&mut self, context: &mut Context<'_>) {
         self.queues.values_mut().for_each(|queue| *queue = Queue::default());
-        (self.id, self.needs_metadata) = (None, true);
+        self.id = None;
+        self.needs_metadata = true;
         context.coverage.note(Seen::GivenUp);
     }
 
@@ -216,6 +222,7 @@ impl Producer {
         if is_old || channel.state != ChannelState::Active {
             return;
         }
+
         let by_id = Topic::Id(channel.uuid, channel.generation);
         self.topic = Some(if self.sends_ids { by_id } else { Topic::Name(channel.name.clone()) });
         self.needs_metadata = false;
@@ -227,18 +234,21 @@ impl Producer {
     /// Makes a batch for one partition, or sometimes for all.
     fn make(&mut self, producer: ProducerId, context: &mut Context<'_>) {
         let settings = context.settings;
-        let (is_for_all, chosen) =
-            (context.chance.one_in(5), context.chance.below(settings.partitions.into()));
+        let is_for_all = context.chance.one_in(5);
+        let chosen = context.chance.below(settings.partitions.into());
         let mut shape = Shape::of(context);
         shape.due_near.take_if(|_| context.now < self.delays_from);
+
         for (partition, queue) in &mut self.queues {
             if queue.batches.len() >= settings.in_flight || !is_for_all && u64::from(*partition) != chosen {
                 continue;
             }
+
             let sequence = queue.next_sequence;
             let Some(batch) = batch(producer, sequence, shape, context.chance) else { continue };
             queue.next_sequence += batch.count().cast_signed();
-            let (name, made) = (BatchName { producer, sequence }, context.now);
+            let name = BatchName { producer, sequence };
+            let made = context.now;
             queue.batches.push_back(Pending { batch, name, made, state: State::New, may_be_stored: false });
         }
     }
@@ -262,6 +272,7 @@ impl Producer {
                 if batches.is_empty() {
                     break;
                 }
+
                 context.coverage.add(Seen::WideProduce, u64::from(batches.len() > 1));
                 context.send(Some(node), Request::Produce { topic: topic.clone(), batches });
             }
@@ -291,6 +302,7 @@ impl Producer {
                     | BrokerError::RetryUnverified { .. }
             )
         };
+
         let error = match (log, result) {
             (Some(log), Some(Ok(acknowledged))) => {
                 // An encrypted run ends only after records that must be encrypted.
@@ -299,11 +311,13 @@ impl Producer {
             }
             (_, result) => result.and_then(Result::err).filter(|error| !unknown(error)),
         };
+
         let Some(pending) = queue.batches.get_mut(place) else { return Ok(()) };
         let was_oldest = matches!(pending.state, State::InFlight { was_oldest: true, .. });
         pending.state = State::Failed;
         pending.may_be_stored |= error.is_none();
         queue.resumes = Some(context.now.after(context.chance.between(1_000, 30_000)));
+
         let last_stored = queue.last_stored.filter(|(stored_in, ..)| Some(*stored_in) == log);
         let seen = || format!("log {log:?}, {:?}: {error:?}", pending.name);
         match &error {
@@ -363,12 +377,14 @@ impl Queue {
         for pending in &delivered {
             context.oracles.delivery.delivered(log, pending.name, xxh3_64(pending.batch.chain_input()))?;
         }
+
         let Some(Pending { batch, name, made, may_be_stored, .. }) = delivered.last() else { return Ok(()) };
         if acknowledged.duplicate && !may_be_stored {
             let seen =
                 format!("log {log}: all earlier attempts of {name:?} had failed, but {acknowledged:?}");
             return Err(Violation::of("a permanently failed batch is never committed", seen));
         }
+
         self.last_stored = Some((log, *made, context.now));
         context.coverage.add(Seen::Duplicate, u64::from(acknowledged.duplicate));
         record(log, *name, xxh3_64(batch.chain_input()), acknowledged, context.oracles)
@@ -388,7 +404,8 @@ pub(super) fn record(
     acknowledged: &Acknowledged,
     oracles: &mut Oracles,
 ) -> Result<(), Violation> {
-    let (first, last) = (acknowledged.base_offset, acknowledged.last_offset);
+    let first = acknowledged.base_offset;
+    let last = acknowledged.last_offset;
     let read = Read { first, last, name: Some(name), step: None, content, hash: content, is_whole: true };
     oracles.exactly_once.stands(log, &read)?;
     oracles.chain_agreement.is(log, last.plus(1), acknowledged.chain, || "an acknowledgement".to_owned())?;

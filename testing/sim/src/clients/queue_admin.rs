@@ -54,8 +54,8 @@ impl Client for QueueAdmin {
             }
             (_, Response::Described(Some(found))) => self.compare(&found, context),
             (_, Response::Channel(None)) => {
-                let (name, segment_bytes) =
-                    (DEAD_LETTERS.to_owned(), Some(context.settings.segment_bytes * 4));
+                let name = DEAD_LETTERS.to_owned();
+                let segment_bytes = Some(context.settings.segment_bytes * 4);
                 let channel = NewChannel { name, partitions: 2, replicas: None, segment_bytes };
                 let mut settings = vec![(Setting::MaxMessageBytes, LETTER_BATCH_BYTES.to_owned())];
                 // No client uses it while the run lingers. Only the queues keep it.
@@ -126,6 +126,7 @@ impl QueueAdmin {
         if let Some(rule) = context.oracles.queues.missing_right(&self.group.name) {
             return (context.calm || context.chance.one_in(4)).then_some(AccessRequest::Allow(rule));
         }
+
         let rights = self.group.rights();
         let rule = context.chance.pick(&rights.iter().collect::<Vec<_>>())?;
         (!context.calm && context.chance.one_in(15)).then(|| AccessRequest::Withdraw(rule.clone()))
@@ -140,6 +141,7 @@ impl QueueAdmin {
         if context.chance.one_in(4) {
             return context.chance.pick(&self.retries.iter().collect::<Vec<_>>()).cloned();
         }
+
         let (log, start) = context.chance.pick(&self.with_dead)?;
         Some(QueueRequest::DeadLetters {
             log,
@@ -162,6 +164,7 @@ impl QueueAdmin {
         if context.chance.one_in(4) {
             return Some(QueueRequest::Settle { log, offsets, action: DeadLetterAction::Discard });
         }
+
         self.retries.push(QueueRequest::Settle { log, offsets, action: DeadLetterAction::Retry });
         self.retries.last().cloned()
     }
@@ -171,6 +174,7 @@ impl QueueAdmin {
         context.coverage.add(Seen::LettersWaited, u64::from(found.queues.iter().any(is_stuck)));
         let has_unclaimed = found.queues.iter().any(|queue| queue.unclaimed.is_some());
         context.coverage.add(Seen::RecordUnclaimed, u64::from(has_unclaimed));
+
         let with_dead = found.queues.iter().filter(|queue| queue.dead + queue.dead_letters > 0);
         self.with_dead = with_dead.map(|queue| (queue.log, queue.start)).collect();
         let totals = |queue: &QueueInfo| context.oracles.queues.totals(&self.group.name, queue.log);

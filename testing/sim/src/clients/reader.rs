@@ -38,7 +38,8 @@ impl Client for Reader {
     fn hears(&mut self, call: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {
         match (&call.request, response) {
             (_, Response::Channel(channel)) => {
-                (self.log, self.next) = (context.any_log(channel.as_ref()).map(|(log, _)| log), None);
+                self.log = context.any_log(channel.as_ref()).map(|(log, _)| log);
+                self.next = None;
             }
             (Request::Fetch { log, is_linearizable, .. }, Response::Fetched(from, fetched)) => {
                 if *is_linearizable {

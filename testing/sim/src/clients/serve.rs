@@ -60,6 +60,7 @@ pub(super) async fn serve(
                     return;
                 }
             }
+
             process.report(Report::Serves(Arc::clone(&call)));
             let (broker, pipeline) =
                 if intruder::is_its_own(&call) { (&intruding, &forging) } else { (&broker, &pipeline) };
@@ -83,6 +84,7 @@ pub(super) async fn serve(
             drop(to_respond.send((call, response)));
         }
     };
+
     let responding = async {
         while let Some((call, response)) = begun.recv().await {
             process.report(Report::Responds(call, response.await));
@@ -145,6 +147,7 @@ async fn produce(
         condition: Some(Condition::InHeaders),
         refusal: None,
     };
+
     let batches = batches.iter().map(batch).collect();
     let produced = pipeline.produce(None, batches, Duration::MAX).await;
     Box::pin(async move { Response::Produced(produced.await) })

@@ -81,9 +81,11 @@ pub(super) async fn execute(
 
 async fn take_native(queues: WorkQueues<'_>, request: &TakeRequest) -> Result<Response, BrokerError> {
     let (taken, batches) = queues.take_native(request, &mut Unlimited).await?;
-    let (mut batches, mut logs) = (batches.into_iter(), Vec::new());
+    let mut batches = batches.into_iter();
+    let mut logs = Vec::new();
     for log in taken.logs {
-        let (mut own, mut left) = (Vec::new(), usize::try_from(log.bytes).unwrap_or(usize::MAX));
+        let mut own = Vec::new();
+        let mut left = usize::try_from(log.bytes).unwrap_or(usize::MAX);
         while left > 0
             && let Some(batch) = batches.next()
         {
@@ -92,7 +94,10 @@ async fn take_native(queues: WorkQueues<'_>, request: &TakeRequest) -> Result<Re
         }
         logs.push(Handed { log: log.log, acquired: log.acquired, batches: own });
     }
-    let (token, is_acknowledged, jobs_max) = (Some(taken.holder), taken.is_acknowledged, taken.jobs_max);
+
+    let token = Some(taken.holder);
+    let is_acknowledged = taken.is_acknowledged;
+    let jobs_max = taken.jobs_max;
     Ok(Response::Taken(Delivery { token, logs, errors: Vec::new(), is_acknowledged, jobs_max }))
 }
 
@@ -109,7 +114,10 @@ async fn take(
         wait: Duration::from_millis(request.wait_ms.into()),
         asks_in_turn: true,
     };
-    let (group, mut pending, mut acknowledging) = (request.group.as_str(), queues.pending(), Vec::new());
+
+    let group = request.group.as_str();
+    let mut pending = queues.pending();
+    let mut acknowledging = Vec::new();
     for one in &request.acknowledgements {
         acknowledging.push(queues.acknowledge_with_take(
             group,
@@ -119,11 +127,13 @@ async fn take(
             &mut pending,
         ));
     }
+
     let taken = queues.take(group, worker, logs, limits, pending, &mut Unlimited).await?;
     let mut delivery = Delivery { is_acknowledged: true, ..Delivery::default() };
     for result in acknowledging {
         delivery.is_acknowledged &= result.await.is_ok();
     }
+
     for (log, result) in taken.logs {
         match result {
             Ok(acquired) => {

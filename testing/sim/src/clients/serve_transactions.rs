@@ -29,11 +29,13 @@ pub(super) async fn produce(
         condition: None,
         refusal: None,
     };
+
     if writer.reuses_sequences {
         pipeline.client_reuses_sequences();
     }
-    let (transaction, batches) =
-        (InTransaction { id: &writer.id, protocol: writer.protocol }, writes.iter().map(batch).collect());
+
+    let transaction = InTransaction { id: &writer.id, protocol: writer.protocol };
+    let batches = writes.iter().map(batch).collect();
     let produced = pipeline.produce(Some(transaction), batches, Duration::MAX).await;
     Box::pin(async move { Response::Produced(produced.await) })
 }
@@ -86,6 +88,7 @@ async fn stage(
         topics: vec![TxnOffsetCommitRequestTopic { name: channel_name(0), partitions: vec![partition] }],
         ..TxnOffsetCommitRequest::default()
     };
+
     let topics = broker.consumer_groups().stage_offsets(session, request, writer.protocol).await.topics;
     let mut errors = topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
     errors.find(|error| *error != ErrorCode::NONE).map_or(Response::Done, Response::Refused)
@@ -100,6 +103,7 @@ async fn read_offset(broker: &Broker, is_stable: bool) -> Response {
         false => vec![broker.consumer_groups().fetch_offsets(request).await],
     };
     let found = groups.into_iter().flat_map(|group| group.topics).flat_map(|topic| topic.partitions).next();
+
     match found.unwrap_or_default() {
         found if found.error_code != ErrorCode::NONE => Response::Refused(found.error_code),
         found => {

@@ -162,6 +162,7 @@ impl Client for Transactor {
             (_, Response::Done) => {}
             (step, response) => self.failed(step, &response, context)?,
         }
+
         self.advance(context);
         Ok(())
     }
@@ -204,6 +205,7 @@ impl Transactor {
             context.oracles.transactions.attempts.working.remove(&context.id);
             return;
         }
+
         context.oracles.transactions.attempts.working.insert(context.id);
         while self.resumes <= context.now {
             match self.steps.pop_front() {
@@ -228,6 +230,7 @@ impl Transactor {
         self.steps.extend((0..context.settings.channels).filter(is_missing).map(Step::Find));
         self.steps.extend(self.producer.is_none().then_some(Step::Init));
         self.steps.push_back(Step::Pause(context.chance.below(context.settings.transactions.pause_micros)));
+
         // Only an idle id can be evicted.
         if TableSizes::current() != TableSizes::REAL && !context.calm && context.chance.one_in(3) {
             self.steps.push_back(Step::Pause(context.chance.below(IDLE_MICROS_MAX)));
@@ -238,15 +241,19 @@ impl Transactor {
 
     /// Plans an attempt. After a write that was given up, the application tries the same partitions again.
     fn begin(&mut self, context: &mut Context<'_>) {
-        let (attempts, chance) = (&mut context.oracles.transactions.attempts, &mut *context.chance);
+        let attempts = &mut context.oracles.transactions.attempts;
+        let chance = &mut *context.chance;
         self.attempt = attempts.begins();
+
         let all: Vec<LogId> = self.channels.values().flat_map(|(_, logs)| logs).copied().collect();
-        let (is_old, mut joined) = (self.style != Style::NewProtocol, BTreeSet::new());
+        let is_old = self.style != Style::NewProtocol;
+        let mut joined = BTreeSet::new();
         let stalls_one_in = context.settings.transactions.stall_one_in;
         let stall = |chance: &mut Chance, one_in| {
             (!context.calm && chance.one_in(one_in))
                 .then(|| Step::Pause(chance.below(self.timeout_ms * 2_000)))
         };
+
         for _ in 0..chance.between(1, 2) {
             let mut logs: BTreeSet<LogId> =
                 (0..chance.between(1, 3)).filter_map(|_| chance.pick(&all)).collect();
@@ -258,6 +265,7 @@ impl Transactor {
             self.steps.extend(stall(chance, if repeated.is_empty() { stalls_one_in * 4 } else { 2 }));
             self.steps.push_back(Step::Make(logs.into_iter().collect()));
         }
+
         if self.role != Role::Writer {
             let position = Position { offset: self.input.1, metadata: format!("{:?}", self.attempt) };
             attempts.writes(self.attempt, xxh3_64(position.metadata.as_bytes()));
@@ -268,6 +276,7 @@ impl Transactor {
             let waits = std::mem::take(&mut self.has_unanswered_offsets) && is_old && !context.calm;
             self.steps.extend(waits.then_some(Step::Pause(self.timeout_ms * 600)));
         }
+
         self.steps.extend(stall(chance, stalls_one_in));
         let aborts = !context.calm && chance.one_in(context.settings.transactions.abort_one_in);
         self.steps.push_back(Step::End(if aborts {
@@ -296,7 +305,8 @@ impl Transactor {
     fn send(&mut self, step: &Step, context: &mut Context<'_>) {
         let protocol = if self.style == Style::NewProtocol { Protocol::New } else { Protocol::Old };
         let reuses_sequences = matches!(self.style, Style::NewEpoch | Style::SameSequence);
-        let (id, producer) = (self.id.clone(), self.producer.unwrap_or_default());
+        let id = self.id.clone();
+        let producer = self.producer.unwrap_or_default();
         let writer = Writer { id, producer, protocol, reuses_sequences };
         let node =
             target(step).map(|target| *self.leaders.entry(target).or_insert_with(|| context.any_node()));
@@ -346,7 +356,8 @@ impl Transactor {
 
     fn continue_as(&mut self, producer: ProducerEpoch, context: &mut Context<'_>) -> Result<(), Violation> {
         if self.producer.replace(producer) != Some(producer) {
-            (self.sequences, self.doubtful) = (BTreeMap::new(), BTreeSet::new());
+            self.sequences = BTreeMap::new();
+            self.doubtful = BTreeSet::new();
         }
         context.oracles.transactions.attempts.granted(&self.id, producer, (context.id, self.runs))
     }
@@ -377,6 +388,7 @@ impl Transactor {
             return self.failed(Step::Write(writes), &Response::Disconnected, context);
         };
         let mut failure = None;
+
         for (write, produced) in sent.iter().zip(results) {
             match produced.result {
                 Some(Ok(acknowledged)) => {
@@ -393,6 +405,7 @@ impl Transactor {
                 None => failure = failure.or(Some((write.log, Response::Disconnected))),
             }
         }
+
         match failure {
             Some((log, failure)) => {
                 // The first write is the target of the step. A write for another leader may precede the failed one.
@@ -533,7 +546,8 @@ impl Transactor {
 
     /// Its process ends, and another one starts soon.
     fn restart(&mut self, context: &mut Context<'_>) {
-        (self.producer, self.steps) = (None, VecDeque::new());
+        self.producer = None;
+        self.steps = VecDeque::new();
         self.runs += 1;
         self.resumes = context.now.after(context.chance.below(if context.calm { 50_000 } else { 800_000 }));
         if self.role == Role::Writer && context.chance.one_in(2) {

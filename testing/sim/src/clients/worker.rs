@@ -69,6 +69,7 @@ impl Client for Worker {
                     Some(job) if delivery.is_acknowledged => self.settle(job, &Response::Done, context),
                     job => self.jobs.extend(job.map(|job| Job { attempts: job.attempts + 1, ..job })),
                 }
+
                 self.begin(call.node, &delivery, context);
                 // A native take does not tell that the leaders have changed.
                 if !delivery.errors.is_empty() || delivery.logs.is_empty() && context.chance.one_in(3) {
@@ -117,6 +118,7 @@ impl Worker {
             let kinds = job.results.iter().map(|(offset, _)| (*offset, AcknowledgeType::Renew)).collect();
             return QueueRequest::Acknowledge { log, token, kinds, report: None };
         }
+
         let may_take = job.attempts == 0 && job.report.is_none() && self.jobs.len() < JOBS_MAX;
         if may_take && self.led_by(job.node).contains(&log) && (context.calm || context.chance.one_in(2)) {
             let results =
@@ -151,7 +153,8 @@ impl Worker {
 
     /// Decides what becomes of the records of a take.
     fn begin(&mut self, node: NodeId, delivery: &Delivery, context: &mut Context<'_>) {
-        let (settings, is_calm) = (&context.settings.queues, context.calm);
+        let settings = &context.settings.queues;
+        let is_calm = context.calm;
         let lock_micros = self.group.lock_ms.unsigned_abs() * 1_000;
         for handed in &delivery.logs {
             let trouble = (!is_calm && context.chance.one_in(settings.stall_one_in / 2))
@@ -163,11 +166,14 @@ impl Worker {
                 Some(1) => (0, context.chance.between(lock_micros / 2, lock_micros * 3 / 2)),
                 Some(_) => (context.chance.between(1, 2), lock_micros / 2),
             };
+
             let results: Vec<_> = handed.offsets().map(|(offset, _)| (offset, result(context))).collect();
             let has_failed = results.iter().any(|(_, result)| *result != AcknowledgeType::Accept);
             let report =
                 (has_failed && !self.has_sessions && context.chance.one_in(2)).then(|| report(context));
-            let (log, token, at) = (handed.log, delivery.token, context.now.after(pause));
+            let log = handed.log;
+            let token = delivery.token;
+            let at = context.now.after(pause);
             self.jobs.push(Job { node: Some(node), log, token, results, report, renewals, at, attempts: 0 });
         }
     }
@@ -196,7 +202,8 @@ impl Worker {
             Response::Failed(error) if is_gone(error) => return,
             _ if self.has_sessions || job.attempts == ATTEMPTS_MAX => return,
             _ => {
-                (job.node, job.attempts) = (response.leader(), job.attempts + 1);
+                job.node = response.leader();
+                job.attempts = job.attempts + 1;
                 context.chance.between(5_000, 80_000)
             }
         };

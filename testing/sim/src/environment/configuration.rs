@@ -101,7 +101,8 @@ impl LocalSettings for Configuration {
     }
 
     fn archive(&self, over: &Values) -> Result<Option<ArchiveConfig>, String> {
-        let (url, segment_age) = (self.used(URL, over).value, self.segment_age(over)?);
+        let url = self.used(URL, over).value;
+        let segment_age = self.segment_age(over)?;
         Ok(self.open_store(over)?.map(|objects| ArchiveConfig {
             url,
             objects,

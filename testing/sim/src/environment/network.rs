@@ -135,6 +135,7 @@ impl State {
         if of_one.origin.zip(of_other.origin).is_some_and(|(ours, theirs)| ours != theirs) {
             return;
         }
+
         self.serial = self.serial.saturating_add(1);
         let serial = self.serial;
         self.connections
@@ -168,9 +169,11 @@ impl End {
         if is_member {
             self.seen.insert(node, peer.facts.seen());
         }
+
         match (std::mem::replace(&mut peer.is_member, is_member), is_member) {
             (false, true) => {
-                let (events, hello) = (Arc::clone(&self.receivers.events), peer.facts.peer);
+                let events = Arc::clone(&self.receivers.events);
+                let hello = peer.facts.peer;
                 self.process.spawn(Box::pin(async move { events.up(&hello) }));
             }
             (true, false) => self.tell_down(node),
@@ -218,6 +221,7 @@ impl Links {
         let awake: BTreeSet<NodeId> =
             state.ends.iter().filter(|(_, end)| is_awake(end)).map(|(node, _)| *node).collect();
         let mut silent: Vec<(NodeId, NodeId)> = Vec::new();
+
         for pair @ (one, other) in state.connections.keys().copied().collect::<Vec<_>>() {
             let works = awake.contains(&one) && awake.contains(&other) && !state.is_cut(one, other);
             let Some(connection) = state.connections.get_mut(&pair) else { continue };
@@ -227,9 +231,11 @@ impl Links {
                 silent.push(pair);
             }
         }
+
         for (one, other) in silent {
             state.disconnect(one, other);
         }
+
         for (place, one) in nodes.iter().enumerate() {
             for other in nodes.iter().skip(place.saturating_add(1)) {
                 let works = awake.contains(one) && awake.contains(other) && !state.is_cut(*one, *other);
@@ -323,8 +329,11 @@ impl Connector for Link {
         for other in before {
             state.disconnect(self.node, other);
         }
-        let (process, session) = (self.process.clone(), self.session);
-        let (seen, peers) = (BTreeMap::new(), BTreeMap::new());
+
+        let process = self.process.clone();
+        let session = self.session;
+        let seen = BTreeMap::new();
+        let peers = BTreeMap::new();
         state.ends.insert(self.node, End { process, session, hello, receivers, directory, seen, peers });
         Arc::new(self.clone())
     }

@@ -107,6 +107,7 @@ impl Observer for Steps {
         if effects.is_empty() {
             return;
         }
+
         let status = |group| core.status(group);
         let committed = effects.applies.iter().map(|task| {
             let entries = task.entries.iter().map(|entry| (entry.index, entry.term)).collect();
@@ -121,6 +122,7 @@ impl Observer for Steps {
             Answer::ReadIndex(index) => Some((reply.token, index)),
             Answer::Failed(_) => None,
         });
+
         self.process.report(Report::Demands(Box::new(Demands {
             inputs,
             sends: effects.sends.clone(),

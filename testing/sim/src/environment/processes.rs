@@ -291,6 +291,7 @@ impl<R: Send + 'static> Processes<R> {
             if !reports.is_empty() {
                 return reports;
             }
+
             let ready = locked(&self.ready).pop_first();
             match ready {
                 Some(number) => self.run_task(number),
@@ -305,15 +306,18 @@ impl<R: Send + 'static> Processes<R> {
         let mut guard = locked(&self.state);
         let state = &mut *guard;
         let Some(task) = state.tasks.get_mut(&number) else { return };
-        let (process, waker) = (task.process, task.waker.clone());
+        let process = task.process;
+        let waker = task.waker.clone();
         let paused_until = state.processes.get(&process).map_or(Duration::ZERO, Running::continues_at);
         if paused_until > state.now {
             state.timers.insert((paused_until, number), waker);
             return;
         }
+
         let Some(mut job) = task.job.take() else { return };
         state.in_task = true;
         drop(guard);
+
         let polled = job.as_mut().poll(&mut Context::from_waker(&waker));
         let mut state = locked(&self.state);
         state.in_task = false;
@@ -327,6 +331,7 @@ impl<R: Send + 'static> Processes<R> {
                 return;
             }
         }
+
         let task = state.tasks.remove(&number);
         drop(state);
         drop((job, task));
@@ -339,12 +344,14 @@ impl<R: Send + 'static> Processes<R> {
         let Some((process, number, mut thread)) = state.take_due() else { return false };
         drop(state);
         thread.has_work = false;
+
         let next = thread.body.step();
         let mut state = locked(&self.state);
         let now = state.now;
         if !state.processes.contains_key(&process) {
             return true;
         }
+
         state.stirred.insert(process);
         thread.due = match next {
             NextStep::Now => now,
@@ -375,6 +382,7 @@ impl<R: Send + 'static> Processes<R> {
         let now = state.now.max(next);
         state.now = now;
         state.starve();
+
         let mut due = Vec::new();
         while let Some(timer) = state.timers.first_entry().filter(|timer| timer.key().0 <= now) {
             due.push(timer.remove());

@@ -146,7 +146,8 @@ struct ScannedFile {
 
 impl File for ScannedFile {
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {
-        let (bytes, mut found) = (parts.concat(), self.on.scanner.found());
+        let bytes = parts.concat();
+        let mut found = self.on.scanner.found();
         found.search(&bytes, || format!("{} of {}", self.path.display(), self.on.owner));
         found.on_disks.extend(key_file::decode(&bytes).and_then(|key| {
             let generation = self.path.parent()?.file_name()?.to_str()?.parse().ok()?;

@@ -47,7 +47,8 @@ impl Store {
     /// An empty store.
     #[must_use]
     pub fn new(chance: Chance) -> Self {
-        let (calm, is_silent) = Default::default();
+        let calm = Default::default();
+        let is_silent = Default::default();
         Self {
             objects: MemoryObjects::new(),
             second: Arc::new(MemoryObjects::new()),
@@ -116,6 +117,7 @@ impl Store {
         if range.is_empty() || self.fate(FAILS_ONE_IN) == Fate::Works {
             return range;
         }
+
         let mut chance = self.chance.lock().unwrap_or_else(PoisonError::into_inner);
         let mut bytes = range.to_vec();
         let (_, rest) = bytes.split_at_mut(narrow(chance.draw() % wide(range.len())));
@@ -134,12 +136,14 @@ impl Store {
         operation: impl FnOnce() -> Answer<'a, T>,
     ) -> Answer<'a, T> {
         let failed = || {
-            let (object, said) = (object.to_owned(), "a simulated fault".to_owned());
+            let object = object.to_owned();
+            let said = "a simulated fault".to_owned();
             Box::pin(ready(Err(ObjectError::Unavailable { object, said })))
         };
         match self.fate(fails_one_in) {
             _ if *self.is_silent.borrow() => {
-                let (mut is_silent, failed) = (self.is_silent.subscribe(), failed());
+                let mut is_silent = self.is_silent.subscribe();
+                let failed = failed();
                 Box::pin(async move {
                     drop(is_silent.wait_for(|is_silent| !is_silent).await);
                     failed.await

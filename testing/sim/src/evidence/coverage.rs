@@ -36,6 +36,7 @@ impl World {
         if self.asked_to_lead.get(&group).is_some_and(|(asked, _)| *asked == to) {
             return;
         }
+
         let Some(catalogue) = self.handle(node).map(|handle| handle.catalogue()) else { return };
         let own = catalogue.group(group).and_then(|placement| placement.on(node));
         let stays = own.is_some_and(|(_, replica)| replica.want == Want::Voter);

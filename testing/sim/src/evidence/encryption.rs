@@ -42,6 +42,7 @@ impl World {
         if self.keys.is_none() {
             return Ok(());
         }
+
         let commands = write.entries.iter().filter_map(|entry| decode(write.group, entry).ok()?);
         for mut command in commands.flat_map(Command::into_parts) {
             let Some((log, batch)) = batch_of(&mut command) else { continue };
@@ -98,8 +99,8 @@ impl World {
 
     /// After all faults: describes a used key of a live channel that a node has no durable file of.
     pub(crate) fn missing_key_file(&self) -> Option<String> {
-        let (catalogue, mut used) =
-            (self.keys.as_ref().and(self.newest_catalogue())?, self.oracles.encryption.used());
+        let catalogue = self.keys.as_ref().and(self.newest_catalogue())?;
+        let mut used = self.oracles.encryption.used();
         used.retain(|(generation, _)| is_live(&catalogue, *generation));
         self.nodes.iter().find_map(|(node, state)| {
             let disk = copy_of(&state.disk, true);
@@ -116,6 +117,7 @@ impl World {
             let marked = marked_files(&state.disk);
             holds(HIDDEN, marked.is_empty(), || format!("node {node} has the marker in {marked:?}"))?;
         }
+
         let plain = self.coverage.of(Seen::StoredPlain);
         holds("the search finds plain records", plain == 0 || self.store.scanner.has_control(), || {
             format!("it has found none of {plain} batches")

@@ -74,6 +74,7 @@ impl World {
                             )
                         )),
                     );
+
                     let producer = BatchHeader::parse(batch).map_or(-1, |header| header.producer_id);
                     self.oracles.delivery.stored(ProducerId(producer), content(batch));
                     self.oracles.conditions.appended(*log, *base_offset, content(batch))?;

@@ -53,12 +53,15 @@ impl World {
         let running: Vec<_> = replicas.iter().filter(|status| status.halted.is_none()).collect();
         let groups: Vec<GroupId> = running.iter().map(|status| status.group).collect();
         self.oracles.raft_logs.restarted(node, &groups);
+
         let unfinished = self.nodes.get(&node).map(|state| state.unfinished.clone()).unwrap_or_default();
         let finished = groups.iter().filter(|group| unfinished.contains(group)).count();
         self.coverage.add(Seen::SnapshotFinished, count(finished));
+
         let raft_log = self.nodes.get(&node).and_then(SimNode::raft_log);
         for status in running {
-            let (replica, base) = (status.replica, status.applied);
+            let replica = status.replica;
+            let base = status.applied;
             self.record_replica(node, status.group, replica, base, &status.members, raft_log.as_ref())?;
         }
         self.record_synced(node)
@@ -79,6 +82,7 @@ impl World {
         self.oracles
             .splits
             .starts(node, group, |ancestor| self.nodes.get(&node)?.oldest_checkpoint(ancestor))?;
+
         let Some(raft_log) = raft_log else { return Ok(()) };
         let unreadable = |error: &dyn std::fmt::Display| {
             Violation::of("recovered raft logs are readable", format!("node {node}: {error}"))
@@ -91,9 +95,11 @@ impl World {
                 raft_log.entries(group, span.first, end, u64::MAX).map_err(|error| unreadable(&error))?
             }
         };
+
         self.coverage.add(Seen::StartWithReferences, u64::from(!log.references.is_empty()));
         self.coverage.add(Seen::StartDamaged, u64::from(log.damaged.is_some()));
         self.coverage.note(if entries.is_empty() { Seen::StartEmpty } else { Seen::StartWhole });
+
         let fields = [
             ("node", node.get()),
             ("group", group.get()),
@@ -103,10 +109,12 @@ impl World {
             ("term", log.hard_state.term),
             ("vote", log.hard_state.vote),
         ];
+
         self.trace.note(self.schedule.now(), "raft_log", &fields);
         self.oracles.log_matching.lie(node, group, None, &entries)?;
         let found = Reopened { replica, entries: &entries, hard_state: &log.hard_state, base: base.get() };
         self.oracles.raft_logs.reopened(node, group, found)?;
+
         let last = self.oracles.raft_logs.of(node, group).map_or(base.get(), |held| held.last());
         self.oracles.leader_append_only.begins(node, group, last);
         self.note_alone(members);
@@ -187,6 +195,7 @@ impl World {
         self.trace.note(self.schedule.now(), "stop_replica", &fields);
         self.coverage.note(Seen::ReplicaStopped);
         self.oracles.monotonic_reads.begins(node);
+
         let held = self.oracles.raft_logs.of(node, group);
         let Some(replica) = held.map(|held| held.replica) else { return Ok(()) };
         let catalogue = self.handle(node).map(NodeHandle::catalogue);
@@ -194,11 +203,13 @@ impl World {
         if placement.is_some_and(|placement| placement.replicas.contains_key(&replica)) {
             return Ok(());
         }
+
         // A node without a catalogue deletes nothing yet.
         if catalogue.is_some_and(|catalogue| catalogue.has_left(group, replica)) {
             let logs = &self.oracles.raft_logs;
             self.oracles.safe_removal.deleted(node, group, replica, logs)?;
         }
+
         self.oracles.raft_logs.left(node, group);
         if let Some(state) = self.nodes.get_mut(&node) {
             // Its raft log is cleared, but its votes stay. So it halts at every start, and is stopped
@@ -210,18 +221,22 @@ impl World {
 
     /// A replica starts while its node runs.
     fn record_begun(&mut self, node: NodeId, start: &ReplicaStart) -> Result<(), Violation> {
-        let (group, replica) = (start.group, start.replica);
+        let group = start.group;
+        let replica = start.replica;
         let fields = [("node", node.get()), ("group", group.get()), ("replica", replica.get())];
         self.trace.note(self.schedule.now(), "begin_replica", &fields);
+
         let was_damaged = self.focused.damaged.contains_key(&(group, replica));
         if was_damaged && vouch(start).is_err() {
             // It has given up its repair, and halts at once.
             return Ok(());
         }
+
         let is_known = self.oracles.raft_logs.of(node, group).is_some_and(|held| held.replica == replica);
         if let Some(state) = self.nodes.get_mut(&node).filter(|_| is_known) {
             state.forgot.remove(&(group, replica));
         }
+
         self.coverage.note(match (is_known, start.is_blank()) {
             (true, _) => Seen::StartAgain,
             (false, true) => Seen::StartBlank,
@@ -240,9 +255,12 @@ impl World {
             }
             self.oracles.raft_logs.left(node, group);
         }
-        let (base, members) = (start.checkpoint.applied.index, &start.checkpoint.members);
+
+        let base = start.checkpoint.applied.index;
+        let members = &start.checkpoint.members;
         let raft_log = self.nodes.get(&node).and_then(SimNode::raft_log);
         self.record_replica(node, group, replica, base, members, raft_log.as_ref())?;
+
         // The start of the node has synced what a killed process had written, also for a replica that starts only now.
         if self.nodes.get(&node).is_some_and(|state| state.has_synced(group)) {
             self.oracles.raft_logs.synced_groups(node, |synced| synced == group);
@@ -270,6 +288,7 @@ impl World {
             self.oracles.log_matching.wrote(node, write.group, before, &write.entries);
             self.oracles.raft_logs.wrote(node, replica, write);
         }
+
         self.record_synced(node)?;
         // A vote may have waited for space in the votes file. Other threads may have written to the raft log since its sync.
         if persists.iter().any(|persist| !persist.votes.is_empty()) {
@@ -308,9 +327,11 @@ impl World {
         for (replica, halt) in &demands.halts {
             self.halted(node, *replica, halt.group, &halt.reason)?;
         }
+
         for change in demands.leadership.iter().filter(|change| !change.here) {
             self.oracles.leader_append_only.leads(node, change.group, None);
         }
+
         for change in &demands.leadership {
             let fields = [
                 ("node", node.get()),
@@ -318,41 +339,50 @@ impl World {
                 ("term", change.term.get()),
                 ("leader", change.leader.map_or(u64::MAX, NodeId::get)),
             ];
+
             self.trace.note(self.schedule.now(), "leader", &fields);
             self.cover_leader(change);
             if change.here {
                 self.record_election(node, change, &demands)?;
             }
         }
+
         for write in demands.persists.iter().flat_map(|persist| &persist.writes) {
             self.oracles.leader_append_only.writes(node, write)?;
             self.oracles.election_safety.writes(write.group, &write.entries);
             self.record_proposals(node, write)?;
         }
+
         for committed in &demands.committed {
             for (index, of) in &committed.entries {
-                let (group, term) = (committed.group, committed.term);
+                let group = committed.group;
+                let term = committed.term;
                 self.oracles.leader_completeness.committed(group, index.get(), of.get(), term);
                 self.oracles.raft_logs.handed(node, group, index.get());
             }
         }
+
         for (token, index) in &demands.read_indexes {
             self.oracles.high_watermark.read_index(node, *token, *index)?;
         }
+
         for refusal in &demands.refusals {
             let full = matches!(refusal.reason, MessageRefusal::TailFull { .. });
             self.coverage.note(if full { Seen::TailFull } else { Seen::MessageRefused });
         }
+
         for outgoing in &demands.sends {
             let log = self.oracles.raft_logs.of(node, outgoing.group);
             self.oracles.amnesia.sent(node, outgoing.group, &outgoing.message, log)?;
             self.oracles.election_safety.sent(node, outgoing.group, &outgoing.message, log)?;
             self.oracles.acknowledged_durability.sent(node, outgoing.group, &outgoing.message, log)?;
         }
+
         for compaction in &demands.compactions {
             self.coverage.note(Seen::LogCompacted);
             self.oracles.raft_logs.compacted(node, compaction.group, compaction.first_kept.get());
         }
+
         self.coverage.add(Seen::SnapshotFetched, count(demands.fetches.len()));
         self.coverage.add(Seen::SnapshotGivenUp, count(demands.abandoned.len()));
         if let Some(running) = self.running(node) {
@@ -374,12 +404,14 @@ impl World {
         let seen = format!("node {node}, group {group}, replica {replica}: {why}");
         self.trace.words(self.schedule.now(), "halt", &seen);
         self.coverage.note(Seen::ReplicaHalted);
+
         // A segment that a snapshot reuses was damaged after its verification. Half of the installation is done.
         let names_log = |log| seen.contains("E1237") && seen.contains(&format!("of log {log} "));
         let is_reused = |state: &&mut SimNode| state.damaged.iter().copied().any(names_log);
         if let Some(state) = self.nodes.get_mut(&node).filter(is_reused) {
             state.forgot.insert((group, replica));
         }
+
         let expected = self.nodes.get(&node).is_some_and(|state| {
             // Without its raft log, a node may not know which replica it had.
             let is_unknown = state.has_lost && replica == ReplicaId::ZERO;
@@ -390,6 +422,7 @@ impl World {
             let is_refused = state.refuses || lacks_space || met_bad_block;
             is_unknown || state.forgot.contains(&(group, replica)) || is_refused && !why.lost_state()
         });
+
         let is_retired = *why == HaltReason::Retired && self.may_be_retired(node);
         let is_damaged = matches!(why, HaltReason::AwaitsRepair { .. } | HaltReason::LogUnreadable { .. })
             && self.focused.damaged.contains_key(&(group, replica));
@@ -419,6 +452,7 @@ impl World {
         self.coverage.note(Seen::Elected);
         self.oracles.election_safety.leads(change.group, change.term, node)?;
         self.oracles.leader_append_only.leads(node, change.group, Some(change.term));
+
         // The only voter of a group leads before its log is written. So this includes the writes
         // that still wait.
         let mut log = self.oracles.raft_logs.of(node, change.group).cloned().unwrap_or_default();
@@ -427,6 +461,7 @@ impl World {
         for write in queued.flat_map(|persist| &persist.writes).filter(|write| write.group == change.group) {
             log.take(write);
         }
+
         self.oracles.splits.elected(node, change.group, change.term, &log)?;
         self.oracles.leader_completeness.elected(change.group, node, change.term, Some(&log))
     }
@@ -471,12 +506,14 @@ impl World {
             if is_first {
                 self.record_committed(group, committed, command.as_ref())?;
             }
+
             let Some((command, outcome)) = command.zip(outcome) else { continue };
             self.coverage.add(Seen::Bundled, u64::from(matches!(outcome, Outcome::Bundled(_))));
             for (part, outcome) in command.into_parts().into_iter().zip(outcome.parts()) {
                 self.record_outcome(node, group, committed, part, outcome, is_first)?;
             }
         }
+
         if let Some((keys, handle)) =
             self.keys.as_ref().zip(self.handle(node)).filter(|_| group == GroupId::META)
         {
@@ -485,6 +522,7 @@ impl World {
         if let Some((operator, handle)) = self.cluster_settings.as_ref().zip(self.handle(node)) {
             operator.check(&handle.catalogue())?;
         }
+
         let last = entries.last().map_or(0, |committed| committed.index.get());
         let fields = [("node", node.get()), ("group", group.get()), ("index", last)];
         self.trace.note(self.schedule.now(), "applied", &fields);
@@ -507,6 +545,7 @@ impl World {
         if matches!(outcome, Outcome::GroupSplit { .. }) {
             self.disturb_split(node);
         }
+
         self.record_logs(&command, outcome);
         self.record_compaction(Some(&command), outcome)?;
         if !is_first {
@@ -533,13 +572,16 @@ impl World {
         command: Option<&Command>,
     ) -> Result<(), Violation> {
         if let Some(members) = &committed.members {
-            let (index, voters, outgoing) = (committed.index, &members.voters, &members.outgoing);
+            let index = committed.index;
+            let voters = &members.voters;
+            let outgoing = &members.outgoing;
             let words = format!("group {group}, entry {index}: voters {voters:?}, outgoing {outgoing:?}");
             self.trace.words(self.schedule.now(), "members", &words);
             self.coverage.add(Seen::JointEntered, u64::from(members.is_joint()));
             self.note_alone(members);
             self.oracles.safe_removal.changed(group, committed.index, members);
         }
+
         let meta = if let Some(Command::Meta(meta)) = command { Some(meta.plain()) } else { None };
         match meta {
             Some(MetaCommand::PlaceReplica { .. }) => self.coverage.note(Seen::ReplicaPlaced),
@@ -553,6 +595,7 @@ impl World {
             }
             Some(_) | None => {}
         }
+
         let Oracles { acknowledged_durability, raft_logs, .. } = &mut self.oracles;
         acknowledged_durability.committed(group, committed, raft_logs)?;
         self.oracles.high_watermark.applied(group, committed.index);
@@ -566,6 +609,7 @@ impl World {
             self.check_known_damage(node)?;
             self.record_open_transactions(node)?;
             self.record_stored_queues(node)?;
+
             let statuses = self.nodes.get(&node).map(SimNode::statuses).unwrap_or_default();
             statuses.iter().try_for_each(|status| self.check_given_up(node, status))?;
             let asleep = statuses.iter().filter(|status| status.hibernated);
@@ -575,6 +619,7 @@ impl World {
             self.coverage.add(Seen::Hibernated, count(asleep.difference(&before).count()));
             self.coverage.add(Seen::Woke, count(before.difference(&asleep).count()));
         }
+
         let nodes = self.node_ids();
         self.chance.pick(&nodes).map_or(Ok(()), |node| self.record_segments(node))
     }

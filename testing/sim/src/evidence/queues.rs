@@ -29,13 +29,15 @@ impl World {
         if !self.oracles.queues.is_used() {
             return Ok(());
         }
-        let (Oracles { queues, transactions, compaction, log_start, .. }, now) =
-            (&mut self.oracles, self.processes.wall());
+
+        let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
+        let now = self.processes.wall();
         let others = Others { transactions, compaction };
         if let Command::Queues(command) = command {
             self.trace
                 .explain(self.schedule.now(), || format!("entry {}: {command:?}: {outcome:?}", entry.index));
         }
+
         match (command, outcome) {
             (Command::Queues(command), Outcome::QueuesChanged { .. }) => {
                 let latest = log_start.latest_time(now);
@@ -113,8 +115,9 @@ impl World {
         else {
             return;
         };
-        let (time, now) =
-            (handle.cluster_time().unwrap_or_else(|| handle.append_time()), self.processes.wall());
+        let time = handle.cluster_time().unwrap_or_else(|| handle.append_time());
+        let now = self.processes.wall();
+
         queues.times.is_ahead(node, time.get() - now.get(), now.get());
         for (name, group) in handle.catalogue().share_groups().iter() {
             group.channels.values().for_each(|subscription| queues.numbered(subscription.queue, name));
@@ -136,7 +139,8 @@ impl World {
 
     /// A node begins a request about queues.
     pub(super) fn record_queue_request(&mut self, call: &Call, group: &str, request: &QueueRequest) {
-        let (queues, now_ms) = (&mut self.oracles.queues, self.processes.wall().get());
+        let queues = &mut self.oracles.queues;
+        let now_ms = self.processes.wall().get();
         match request {
             QueueRequest::Acknowledge { log, token, kinds, report } => {
                 let Some(holder) = queues.holders.of(*token, call.connection) else { return };
@@ -165,11 +169,13 @@ impl World {
         request: &QueueRequest,
         response: &Response,
     ) -> Result<()> {
-        let (now, now_ms) = (self.schedule.now(), self.processes.wall().get());
+        let now = self.schedule.now();
+        let now_ms = self.processes.wall().get();
         let began_ms = now_ms - (now.0 / 1_000 - began.0 / 1_000).cast_signed();
         self.trace.explain(now, || {
             format!("node {}, {:?} at {began}: {request:?}: {response:?}", call.node, call.client)
         });
+
         let Oracles { queues, transactions, compaction, .. } = &mut self.oracles;
         match (request, response) {
             (QueueRequest::Take { request, logs }, Response::Taken(delivery)) => {
@@ -179,6 +185,7 @@ impl World {
                     queues.confirmed(group, one.log, holder, &kinds_of(&one.ranges), began_ms, now_ms)?;
                     self.coverage.note(Seen::AcknowledgedWithTake);
                 }
+
                 let take =
                     Take { group, connection: call.connection, records_max: request.records_max, began_ms };
                 queues.delivered(take, delivery, Others { transactions, compaction })

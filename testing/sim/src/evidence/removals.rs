@@ -22,7 +22,8 @@ use crate::world::World;
 impl World {
     /// A node begins a request.
     pub(super) fn record_arrival(&mut self, request: &Request) {
-        let (checker, now) = (&mut self.oracles.log_start, self.processes.wall());
+        let checker = &mut self.oracles.log_start;
+        let now = self.processes.wall();
         match request {
             Request::Produce { batches, .. } => {
                 batches.iter().for_each(|(_, batch)| checker.arrived(content(batch), now));
@@ -47,7 +48,8 @@ impl World {
         outcome: &Outcome,
         stored_bytes: usize,
     ) -> Result<()> {
-        let (checker, now) = (&mut self.oracles.log_start, self.processes.wall());
+        let checker = &mut self.oracles.log_start;
+        let now = self.processes.wall();
         match (command, outcome) {
             (
                 Command::Append { log, batch, .. }
@@ -85,7 +87,8 @@ impl World {
     }
 
     fn record_settings(&mut self, command: &MetaCommand, outcome: &Outcome) -> Result<()> {
-        let (checker, now) = (&mut self.oracles.log_start, self.processes.wall());
+        let checker = &mut self.oracles.log_start;
+        let now = self.processes.wall();
         let (subject, set, reset) = match (command, outcome) {
             (MetaCommand::CreateChannels { channels, settings, .. }, Outcome::ChannelsCreated(created)) => {
                 self.trace.explain(self.schedule.now(), || format!("{command:?}: {created:?}"));
@@ -121,12 +124,14 @@ impl World {
             }
             _ => return Ok(()),
         };
+
         self.trace.explain(self.schedule.now(), || format!("{command:?}"));
         checker.logs().into_iter().for_each(|log| self.record_finished(log));
         let is_changed = |setting| set.get(setting).is_some() || reset.contains(&setting);
         if is_changed(Setting::RetentionFinished) || is_changed(Setting::CleanupPolicy) {
             self.oracles.queues.retention_changed();
         }
+
         self.oracles.log_start.configured(subject, set, reset, now);
         Ok(())
     }

@@ -49,7 +49,8 @@ fn posted(post: &Post) -> Posted {
 impl World {
     /// A node begins a request.
     pub(crate) fn record_served(&mut self, call: Arc<Call>) {
-        let (began, mut logs) = (self.schedule.now(), Vec::new());
+        let began = self.schedule.now();
+        let mut logs = Vec::new();
         self.record_arrival(&call.request);
         self.record_condition(&call.request);
         match &call.request {
@@ -160,9 +161,11 @@ impl World {
                 )
             });
         }
+
         if let Request::Queue(group, request) = &call.request {
             self.record_queue_response(call, served.began, group, request, response)?;
         }
+
         self.record_verdict(&call.request, response)?;
         match (&call.request, response) {
             (Request::Metadata { name }, _) => drop(self.record_generation(call.node, name)),
@@ -210,10 +213,12 @@ impl World {
         self.oracles.log_start.used(log.generation, self.processes.wall());
         let Some(handle) = self.handle(node).cloned() else { return Ok(()) };
         let Some(reader) = handle.reader(log) else { return Ok(()) };
-        let (start, (end, chain)) = (handle.log_start(log).unwrap_or(reader.start()), reader.end_and_chain());
+        let start = handle.log_start(log).unwrap_or(reader.start());
+        let (end, chain) = reader.end_and_chain();
         let session = self.nodes.get(&node).map_or(0, |state| state.sessions);
         self.oracles.monotonic_reads.readable(node, session, log, end)?;
         self.record_log_start(node, log, start)?;
+
         let cursors = handle.readers().cursors(log).unwrap_or_default();
         self.oracles.cursors.found(node, log, start, &cursors, false)?;
         self.oracles.chain_agreement.is(log, end, chain, || format!("a reader on node {node}"))
@@ -262,11 +267,13 @@ impl World {
         request: &GroupRequest,
         response: &Response,
     ) -> Result<()> {
-        let (Served { call, began, .. }, now) = (served, self.schedule.now());
+        let Served { call, began, .. } = served;
+        let now = self.schedule.now();
         let is_coordinator = self.coordinates(call.node, group);
         self.trace.explain(now, || {
             format!("node {}, {:?} at {began}: {request:?}: {response:?}", call.node, call.client)
         });
+
         match (request, response) {
             (GroupRequest::FetchOffsets { topic }, Response::Offsets(found)) => {
                 let mut logs = self.logs_on(call.node, topic);
@@ -276,7 +283,8 @@ impl World {
                     let generation = log.map(|log| {
                         (log.generation, self.oracles.continuation.first(*log).unwrap_or_default())
                     });
-                    let (offsets, found) = (&mut self.oracles.committed_offsets, found.get(&partition));
+                    let offsets = &mut self.oracles.committed_offsets;
+                    let found = found.get(&partition);
                     let is_continued = offsets.read(group, partition, found, *began, generation)?;
                     self.coverage.add(Seen::OffsetRead, u64::from(found.is_some()));
                     self.coverage.add(Seen::OffsetContinued, u64::from(is_continued));

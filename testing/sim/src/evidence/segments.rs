@@ -27,6 +27,7 @@ impl World {
                 self.record_salts(node, log, &path)?;
                 continue;
             }
+
             let Some(state) = self.nodes.get_mut(&node) else { return Ok(()) };
             if state.looked_at.contains(&(log, base))
                 || state.damaged.contains(&log)
@@ -34,12 +35,14 @@ impl World {
             {
                 continue;
             }
+
             let Ok(bytes) = read_whole(state.disk.storage().as_ref(), &path, FILE_BYTES_MAX) else {
                 continue;
             };
             if !is_sealed(CLUSTER, &bytes) {
                 continue;
             }
+
             state.looked_at.insert((log, base));
             self.coverage.note(Seen::SegmentSealed);
             self.record_segment(node, log, base, &bytes.into())?;
@@ -68,6 +71,7 @@ impl World {
         let segment = walk(CLUSTER, bytes, &mut self.oracles.encryption)
             .map_err(|why| Violation::of("stored data is valid", format!("{}: {why}", place())))?;
         self.oracles.generation_isolation.lies(node, log.generation, segment.header.log)?;
+
         let mut next = base;
         for frame in &segment.frames {
             offset_density::follows(node, log, next, Some(next), Offset::ZERO, &frame.read)?;
@@ -77,6 +81,7 @@ impl World {
             self.oracles.origin(node, log, &frame.read)?;
             self.oracles.exactly_once.stands(log, &frame.read)?;
         }
+
         if segment.sealed {
             self.oracles.sealed_segments.lies(node, log, base, bytes)?;
         }

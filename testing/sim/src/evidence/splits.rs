@@ -56,9 +56,11 @@ impl World {
 
     fn record_split(&mut self, parent: GroupId, entry: EntryId, plan: &SplitPlan) -> Result<()> {
         self.trace.words(self.schedule.now(), "split", &format!("group {parent}, {entry}: {plan:?}"));
-        let (oracles, child) = (&mut self.oracles, plan.child);
+        let oracles = &mut self.oracles;
+        let child = plan.child;
         oracles.acknowledged_durability.begins(child, oracles.safe_removal.split(parent, child));
         oracles.high_watermark.applied(child, entry.index);
+
         let has_parts = oracles.transactions.ledger.split(parent, child, &plan.logs);
         self.coverage.note(Seen::GroupSplit);
         self.coverage.add(Seen::SplitInTransaction, u64::from(has_parts));

@@ -45,7 +45,9 @@ impl World {
                 Outcome::Appended { base_offset: first, last_offset: last, duplicate: false, .. },
             ) => {
                 let of = &permit.transaction;
-                let (first, last, content) = (*first, *last, content(batch));
+                let first = *first;
+                let last = *last;
+                let content = content(batch);
                 let batch = Stored { first, last, content, transaction: (of.coordinator, of.number) };
                 self.trace.explain(self.schedule.now(), || format!("log {log}: {batch:?} of {}", of.id));
                 self.oracles.transactions.logs.appended(*log, of.producer, batch);
@@ -100,8 +102,8 @@ impl World {
         of: &Transaction,
         content: u64,
     ) -> Result<()> {
-        let (Transactions { attempts, ledger, .. }, key) =
-            (&mut self.oracles.transactions, (of.coordinator, of.number));
+        let Transactions { attempts, ledger, .. } = &mut self.oracles.transactions;
+        let key = (of.coordinator, of.number);
         ledger.stored(group, of, log)?;
         attempts.stored(key, content, log.is_some())?;
         if ledger.outcome(key) == Some(TransactionEnd::Committed) { attempts.committed(key) } else { Ok(()) }
@@ -135,16 +137,19 @@ impl World {
             | TransactionCommand::Done { id, .. } => (id, TransactionEnd::Aborted, Seen::TransactionAborted),
             _ => return Ok(()),
         };
+
         let Outcome::Transactional { open, producer: run } = outcome else { return Ok(()) };
         if let TransactionCommand::Init { named, .. } = command {
             attempts.initializes(id, *named)?;
         }
+
         attempts.continues(id, *run);
         let Some(key) = ledger.changed(id, open.map(|number| (group, number)), end) else { return Ok(()) };
         if let TransactionCommand::End { producer, end: TransactionEnd::Committed, .. } = command {
             attempts.may_commit(id, *producer)?;
             attempts.committed(key)?;
         }
+
         self.coverage.note(seen);
         self.record_finish(key, group, end);
         Ok(())
@@ -174,7 +179,9 @@ impl World {
         from: Offset,
         fetched: &Fetched,
     ) -> Result<()> {
-        let (mut served, mut next, may_lack) = (BTreeMap::new(), None, self.oracles.compaction.may_lack(log));
+        let mut served = BTreeMap::new();
+        let mut next = None;
+        let may_lack = self.oracles.compaction.may_lack(log);
         for batch in &fetched.batches {
             let is_control = BatchHeader::parse(batch).is_ok_and(|header| header.is_control());
             for mut read in history::parse(node, log, batch)? {
@@ -190,19 +197,24 @@ impl World {
                     served
                         .extend(stored.filter(|_| has_records).map(|stored| (stored.last, Served::Records)));
                 }
+
                 offset_density::follows(node, log, from, next, may_lack, &read)?;
                 next = Some(read.last.plus(1));
             }
         }
+
         let Transactions { ledger, logs, .. } = &self.oracles.transactions;
         let end = fetched.next_offset.max(next.unwrap_or(from));
         logs.read_committed(node, log, from..end, may_lack, &served, ledger)?;
+
         let is_searched = served.keys().any(|last| *last >= may_lack && logs.needs_search(log, *last));
         self.coverage.add(Seen::OutcomeSearched, u64::from(is_searched));
         // A trim may pass an open transaction.
-        let (stable, start) = (fetched.last_stable_offset, fetched.log_start);
+        let stable = fetched.last_stable_offset;
+        let start = fetched.log_start;
         let most = logs.oldest(log).map_or(fetched.high_watermark, |oldest| oldest.max(start));
         let is_finishing = fetched.high_watermark > self.oracles.continuation.end(log);
+
         if next.is_some_and(|next| next > stable) || stable > most && !is_finishing {
             let seen =
                 format!("log {log} on node {node}: read to {next:?}, stable to {stable}, at most {most}");
@@ -217,11 +229,13 @@ impl World {
             return Ok(());
         };
         for reader in logs.ids().into_iter().filter_map(|log| handle.reader(log)) {
-            let (log, open) = (reader.log(), reader.transactions(|known| known.open().clone()));
+            let log = reader.log();
+            let open = reader.transactions(|known| known.open().clone());
             // A disk may have interrupted a `Finish` that no replica has applied yet.
             if reader.end() > self.oracles.continuation.end(log) {
                 continue;
             }
+
             logs.replica(node, log, reader.start()..reader.end(), &open, reader.stable_end())?;
             let Some(producers) = handle.readers().producers(log) else { continue };
             if let Some(id) = open.keys().find(|id| producers.last_batches().all(|(known, ..)| known != **id))
@@ -243,17 +257,19 @@ impl World {
         if is_whole && self.oracles.transactions.attempts.working.is_empty() {
             self.transactions_left.get_or_insert(now);
         }
+
         let unfinished = self.node_ids().into_iter().find_map(|node| {
             let handle = self.handle(node)?;
             handle.groups().into_iter().find_map(|group| {
                 handle.readers().transactions(group)?.read(|state| {
-                    let (busy, part) =
-                        (state.coordinator.busy().next(), state.participant.parts().values().next());
+                    let busy = state.coordinator.busy().next();
+                    let part = state.participant.parts().values().next();
                     (busy.is_some() || part.is_some())
                         .then(|| format!("node {node}, group {group} still has {busy:?} and {part:?}"))
                 })
             })
         });
+
         let limit = self.transactions_left.map(|left| left.after(TRANSACTION_MS_MAX * 1_000 + SLACK_MICROS));
         match unfinished {
             Some(seen) if is_whole && limit.is_some_and(|limit| now > limit) => {

@@ -109,7 +109,8 @@ impl World {
 
     /// The next change of the clocks. They are independent of the other faults.
     pub(crate) fn change_clocks(&mut self) {
-        let (error, is_wrong) = (far_error(&mut self.clocks.chance), self.clocks.ahead_ms != 0);
+        let error = far_error(&mut self.clocks.chance);
+        let is_wrong = self.clocks.ahead_ms != 0;
         let pause = self.clocks.chance.between(500_000, 3_000_000);
         let all_know = self.nodes.values().filter(|state| state.running.is_some()).all(knows_time);
         match self.clocks.plan {
@@ -140,6 +141,7 @@ impl World {
         if !is_down || self.clocks.ahead_ms == 0 || self.clocks.plan != Plan::Jumps {
             return;
         }
+
         let can_tell = |state: &SimNode| state.handle().is_some_and(|handle| handle.cluster_time().is_some());
         if !self.clocks.is_small && self.nodes.values().all(|state| state.id == node || can_tell(state)) {
             self.coverage.note(Seen::StartDuringJump);
@@ -214,7 +216,8 @@ impl World {
         self.nodes.iter().find_map(|(node, state)| {
             let handle = state.handle()?;
             let lag_ms = |age_ms| handle.expired_before(age_ms).map(|time| now - age_ms.cast_signed() - time.get());
-            let (lag_ms, delay_ms) = (lag_ms(0), lag_ms(HOUR_MS));
+            let delay_ms = lag_ms(HOUR_MS);
+let lag_ms = lag_ms(0);
             // Right clocks need no correction that keeps older records much longer.
             let is_right = lag_ms.is_some_and(|lag_ms| (-LAG_MS_MAX..=LAG_MS_MAX).contains(&lag_ms))
                 && (self.clocks.plan != Plan::Right || delay_ms < Some(HOUR_MS.cast_signed()));

@@ -81,7 +81,8 @@ impl SettingsOperator {
     fn begin(&mut self) {
         self.commands += 1;
         let registry = format!("registry-{}", self.commands);
-        let (mut set, mut unset) = (vec![(REGISTRY, registry.as_str())], Vec::new());
+        let mut set = vec![(REGISTRY, registry.as_str())];
+        let mut unset = Vec::new();
         match self.chance.below(if self.has_archive { 8 } else { 4 }) {
             0 => return self.send(ConfigRequest::Revert, None),
             1 => {
@@ -96,12 +97,14 @@ impl SettingsOperator {
             3 | 4 => set.extend(self.chance.pick(&[(SEGMENT_AGE, "1"), (SEGMENT_AGE, "2")])),
             _ => set.extend(self.chance.pick(&[(URL, STORE), (URL, ALIAS), (URL, ALIAS)])),
         }
+
         let set = set.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         self.send(ConfigRequest::Change { set, unset }, Some(registry));
     }
 
     fn send(&mut self, request: ConfigRequest, registry: Option<String>) {
-        let (tool, executor): (_, &dyn Executor) = (Arc::clone(&self.tool), &self.tool.process);
+        let tool = Arc::clone(&self.tool);
+        let executor: &dyn Executor = &self.tool.process;
         let result =
             executor.start(Box::pin(async move { tool.call(Request::Config(request), Bytes::new()).await }));
         self.running = Some(Running { registry, result });
@@ -156,6 +159,7 @@ impl World {
                 }
             },
         }
+
         self.schedule.after(pause, Event::ClusterSettings);
         Ok(())
     }
@@ -171,11 +175,13 @@ impl World {
 
     /// At the end of a run: describes a command that runs, or a node that does not use the archive of the cluster.
     pub(crate) fn unapplied_setting(&self) -> Option<String> {
-        let (operator, catalogue) = (self.cluster_settings.as_ref()?, self.newest_catalogue()?);
+        let operator = self.cluster_settings.as_ref()?;
+        let catalogue = self.newest_catalogue()?;
         let settings = catalogue.cluster_settings();
         if operator.running.is_some() || settings.trial().is_some() {
             return Some("a trial of cluster settings has not ended".to_owned());
         }
+
         let expected = settings.set().get(URL).map(String::as_str).or(operator.has_archive.then_some(STORE));
         catalogue.members().find_map(|(node, member)| {
             let handle = self.handle(node).filter(|_| member.state == NodeState::Active)?;

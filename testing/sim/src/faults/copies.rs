@@ -43,7 +43,8 @@ impl World {
         let copies = self.settings.operator.contains(&OperatorKind::PutBack) && !self.calm;
         if copies && !self.copies.contains_key(&node) && self.chance.one_in(2) {
             let copy = |state: &SimNode| {
-                let (disk, forgot) = (state.disk.fork(), state.forgot.clone());
+                let disk = state.disk.fork();
+                let forgot = state.forgot.clone();
                 OldDisk { disk, identity, forgot }
             };
             self.copies.extend(self.nodes.get(&node).map(|state| (node, copy(state))));
@@ -56,12 +57,14 @@ impl World {
         // Makes the latest starts of all nodes durable on every node, so that more copies can be restored.
         self.nodes.values().filter_map(SimNode::handle).for_each(NodeHandle::request_checkpoints);
         able.retain(|node| self.copies.contains_key(node) && self.is_evident(*node));
+
         let Some(node) = self.chance.pick(&able) else { return false };
         let Some(copy) = self.copies.remove(&node) else { return false };
         self.trace.note(self.schedule.now(), "put_back", &[("node", node.get())]);
         self.coverage.note(Seen::DiskPutBack);
         self.links.watch();
         self.kill(node, Crash::LoseUnsynced);
+
         let forgot = self.oracles.raft_logs.replicas_on(node);
         self.oracles.raft_logs.lost(node);
         let next_session = self.nodes.get(&node).map_or(0, |state| state.sessions.saturating_add(1));
@@ -74,6 +77,7 @@ impl World {
             state.has_lost = true;
             state.forgot.extend(forgot.into_iter().chain(copy.forgot));
         }
+
         self.restart(node);
         self.untold.insert(node);
         true

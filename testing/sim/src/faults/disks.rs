@@ -45,6 +45,7 @@ impl World {
         if is_start {
             self.crash(node, Crash::ProcessOnly);
         }
+
         let checkpoints = format!("checkpoints/{group}");
         let raft_log = format!("raft/group-{group}-{replica}");
         let dir = PathBuf::from(DATA).join(&checkpoints);
@@ -64,11 +65,13 @@ impl World {
             ],
             (false, _) => vec![(Operation::Write, Failure::Io, "logs/".to_owned(), Lasting::Once)],
         };
+
         let Some(state) = self.nodes.get_mut(&node) else { return false };
         state.refuses = true;
         for (operation, failure, path, lasting) in faults {
             state.disk.inject(Fault { lasting, ..Fault::next(operation, failure).on_path(&path) });
         }
+
         let length = self.chance.between(1_500_000, 6_000_000);
         self.schedule.after(length, Event::FaultEnd(FaultEnd::DiskWorks { node }));
         true
@@ -117,6 +120,7 @@ impl World {
             self.trace.note(self.schedule.now(), "lose_checkpoints", &fields);
             return self.lose_checkpoints(node, group, replica);
         }
+
         self.trace.note(self.schedule.now(), "damage_raft_log", &fields);
         self.coverage.note(Seen::RaftLogDamaged);
         self.crash(node, Crash::LoseUnsynced);
@@ -143,6 +147,7 @@ impl World {
         if held.is_some_and(|held| !held.entries.is_empty() || held.commit > 0) {
             self.lost_replica(node, group, replica);
         }
+
         let Some(state) = self.nodes.get_mut(&node) else { return Ok(()) };
         state.forgot.insert((group, replica));
         remove_files(state, &PathBuf::from(DATA).join("checkpoints").join(group.to_string()))
@@ -156,7 +161,8 @@ impl World {
         replica: ReplicaId,
     ) -> Result<(), Violation> {
         let Some(state) = self.nodes.get(&node) else { return Ok(()) };
-        let (storage, dir) = (state.disk.storage(), PathBuf::from(DATA).join("raft"));
+        let storage = state.disk.storage();
+        let dir = PathBuf::from(DATA).join("raft");
         let marked = storage
             .open(&dir.join(format!("group-{group}-{replica}")), OpenMode::CreateNew)
             .and_then(|file| file.sync())
@@ -193,6 +199,7 @@ impl World {
         };
         let is_whole = |node: &NodeId| self.nodes.get(node).is_some_and(|state| !state.is_damaged(log, base));
         let Some(needed) = length(without) else { return true };
+
         // A copy that leaves is gone before anybody can find the damage.
         let catalogue = self.newest_catalogue();
         let stays = |node: &NodeId| catalogue.as_ref().is_none_or(|catalogue| keeps(catalogue, *node, log));
@@ -208,12 +215,14 @@ impl World {
             // With so much damage, no node could repair the others.
             able = vec![damaged.id];
         }
+
         let Some(node) = self.chance.pick(&able) else { return };
         let mut files = self.segment_files(node);
         let Some(state) = self.nodes.get(&node) else { return };
         // Only synced data: the raft log still has the rest.
         files.retain(|(_, _, path)| state.disk.unsynced(path).is_ok_and(|unsynced| unsynced == 0));
         files.retain(|(log, base, _)| self.has_whole_copy(*log, *base, node));
+
         let place = self.chance.below(u64::try_from(files.len()).unwrap_or(0));
         let Some((log, base, path)) = usize::try_from(place).ok().and_then(|place| files.get(place)) else {
             return;
@@ -222,6 +231,7 @@ impl World {
         let Ok(bytes) = read_whole(state.disk.storage().as_ref(), path, FILE_BYTES_MAX) else { return };
         let mut last = u64::try_from(bytes.len()).unwrap_or(0).saturating_sub(1);
         let mut may_lose_block = true;
+
         if self.settings.write_ahead_bytes.is_some() {
             // Damage above the checkpoint may cost the replica. A scenario tests that.
             let logs = state.checkpoints(true).into_values().flat_map(|checkpoint| checkpoint.logs);
@@ -235,6 +245,7 @@ impl World {
                 Some(_) | None => return,
             }
         }
+
         let position = self.chance.between(0, last);
         let (done, seen) = if may_lose_block && position.is_multiple_of(3) {
             (state.disk.spoil(path, position..position + 1), Seen::BlockUnreadable)
@@ -247,11 +258,13 @@ impl World {
         if seen == Seen::BlockUnreadable {
             state.spoiled_files.insert(path.clone());
         }
+
         state.disk.drop_caches();
         state.damaged.insert(*log);
         let changed = usize::try_from(position).ok().and_then(|position| bytes.get(position));
         let changed = (position, changed.copied().unwrap_or_default() ^ 1 << FLIPPED_BIT);
         state.damaged_files.entry((*log, *base)).or_default().push(changed);
+
         let fields = [("node", node.get()), ("base", base.get()), ("position", position)];
         self.trace.note(self.schedule.now(), "damage_segment", &fields);
         self.coverage.note(seen);
@@ -299,6 +312,7 @@ impl World {
         }) else {
             return Ok(());
         };
+
         for log in &state.damaged {
             let Some(reader) = handle.reader(*log) else { continue };
             let before = running.damage.insert(*log, reader.damage()).unwrap_or_default();
@@ -307,6 +321,7 @@ impl World {
                 if is_known() {
                     continue;
                 }
+
                 // The result is in the list of damaged ranges.
                 let _read = reader.verify(range.start, 1);
                 if is_known() {
@@ -331,11 +346,13 @@ impl World {
                 let of_log = state.damaged_files.keys().filter(|(of, _)| *of == log);
                 let bases = of_log.map(|(_, base)| *base).filter(|base| state.is_damaged(log, *base));
                 let whole: Vec<_> = bases.filter(|base| !state.stays_damaged(log, *base)).collect();
-                let (node, known) = (state.id, [reader.file_damage(), reader.refusals()].concat());
+                let node = state.id;
+                let known = [reader.file_damage(), reader.refusals()].concat();
                 if is_late && known.is_empty() && !whole.is_empty() {
                     let seen = format!("node {node} does not know that log {log} is damaged: {whole:?}");
                     return Err(Violation::of("damage is found in time", seen));
                 }
+
                 let to_repair = state.handle().map(|handle| handle.readers().logs_to_repair());
                 if !known.is_empty() && to_repair.is_some_and(|logs| !logs.contains(&log)) {
                     let seen = format!("node {node} does not list log {log} for a repair of {known:?}");
@@ -346,6 +363,7 @@ impl World {
                         "node {node}: log {log} is damaged: {whole:?}, known: {known:?}"
                     )));
                 }
+
                 state.damaged.remove(&log);
                 // The repair has restarted a replica. The cluster has the usual time to settle.
                 self.calm_since = self.schedule.now();

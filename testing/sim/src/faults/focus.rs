@@ -144,6 +144,7 @@ impl World {
         if self.calm || one_in == 0 || !self.chance.one_in(one_in) {
             return;
         }
+
         let catalogue = self.newest_catalogue();
         let group = catalogue.and_then(|known| known.channel_of(target.generation)?.group(target.partition));
         let Some((node, _)) = group.and_then(|group| self.leader(group)) else { return };
@@ -164,6 +165,7 @@ impl World {
             let delay = self.chance.between(1_500_000, 2_500_000);
             return self.schedule.after(delay, Event::FaultEnd(FaultEnd::DecideAboutFailed { node }));
         }
+
         // Each step of the start takes some milliseconds then.
         let processes = self.nodes.values().filter_map(|state| state.running.as_ref());
         processes.for_each(|running| self.processes.slow_disk(running.process.number, 300_000));
@@ -190,6 +192,7 @@ impl World {
         if self.settings.focus != Some(Focus::LostRaftLogs) {
             return;
         }
+
         let (operation, path, after) = match self.chance.below(4) {
             0 => (Operation::List, "/checkpoints", self.chance.below(6)),
             1 => (Operation::Open, "/checkpoints/0/", self.chance.below(10)),
@@ -198,6 +201,7 @@ impl World {
         let Some(state) = self.nodes.get_mut(&node) else { return };
         state.refuses = true;
         state.may_fail_to_start = true;
+
         let after = u32::try_from(after).unwrap_or(0);
         state.disk.inject(Fault { after, ..Fault::next(operation, Failure::Io).on_path(path) });
         self.schedule.after(3_000_000, Event::FaultEnd(FaultEnd::DiskWorks { node }));
@@ -209,6 +213,7 @@ impl World {
         if self.settings.focus != Some(Focus::Installations) {
             return;
         }
+
         let Some(state) = self.nodes.get_mut(&node) else { return };
         state.refuses = true;
         for digit in 1..=9 {
@@ -228,6 +233,7 @@ impl World {
             if begun.is_empty() || self.chance.one_in(3) || (begun.len() == 1 && !self.chance.one_in(8)) {
                 continue;
             }
+
             self.coverage.note(Seen::InstallationInterrupted);
             self.crash(node, Crash::ProcessOnly);
             self.disk_works(node);
@@ -261,9 +267,11 @@ impl World {
             let reported = placement.reported.as_ref();
             reported.is_none_or(|members| members.outgoing.is_empty() && members.voters.iter().all(votes))
         };
+
         if !catalogue.group(group).is_some_and(knows_voters) {
             return false;
         }
+
         // The admin adds partitions also while a disk is lost and the cluster does not know it yet.
         let may_grow_into_it = catalogue.channels().any(|channel| {
             u32::try_from(channel.groups.len()).is_ok_and(|count| count < self.settings.partitions)
@@ -271,6 +279,7 @@ impl World {
                     .group(group)
                     .is_some_and(|known| known.replication == catalogue.replication(channel))
         });
+
         self.settings.focus == Some(Focus::OnlyReplicas)
             && !may_grow_into_it
             && self.schedule.now() > self.focused.one_replica_asked.after(CHOICE_MICROS)

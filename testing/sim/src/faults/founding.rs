@@ -37,6 +37,7 @@ impl World {
         if !self.settings.founds_by_rule {
             return otherwise;
         }
+
         let hosts = (0..self.settings.nodes).map(NodeId).chain([node]).collect();
         Start::ByRule(FoundingPlan { hosts, ..FoundingPlan::default() })
     }
@@ -46,6 +47,7 @@ impl World {
         if self.coverage.of(Seen::Elected) > 0 || self.schedule.now().0 > TROUBLE_MICROS {
             return;
         }
+
         let delay = self.chance.duration(350_000);
         self.schedule.after(delay, Event::DisturbFounding);
         let nodes = self.node_ids();
@@ -53,12 +55,14 @@ impl World {
             return;
         };
         let has_wiped = self.coverage.of(Seen::FoundingWiped) > 0;
+
         if self.settings.focus.is_none() && self.settings.nodes >= 3 && !has_wiped && self.chance.one_in(3) {
             // The decider is the most interesting one.
             let node = if self.chance.one_in(3) { NodeId(0) } else { node };
             if self.prevents_second_cluster(node) {
                 return;
             }
+
             self.trace.note(self.schedule.now(), "wipe_in_founding", &[("node", node.get())]);
             self.coverage.note(Seen::FoundingWiped);
             self.kill(node, Crash::LoseUnsynced);
@@ -67,6 +71,7 @@ impl World {
             self.copies.remove(&node);
             return self.join_with_new_disk(node);
         }
+
         self.trace.note(self.schedule.now(), kind.name(), &[("node", node.get())]);
         let struck = self.strike(kind, node);
         self.coverage.add(Seen::FoundingDisturbed, u64::from(struck));
@@ -90,6 +95,7 @@ impl World {
                     format!("node {node} has a cluster without node {host}"),
                 ));
             }
+
             let (other, known) = *first.get_or_insert((node, origin));
             if known != origin {
                 let seen = format!("node {node} has the origin {origin}, and node {other} has {known}");

@@ -72,7 +72,11 @@ impl KeyOperator {
         let mut chance = Chance::new(settings.seed).fork(621);
         settings.encryption.is_used().then(|| {
             let tool = Tool::new(processes.begin(Arc::default()), chance.fork(1), chance.between(500, 5_000));
-            let (step, (attempt, error, rotating, superseded)) = (Some(Step::Enable), Default::default());
+            let step = Some(Step::Enable);
+            let attempt = Default::default();
+            let error = Default::default();
+            let rotating = Default::default();
+            let superseded = Default::default();
             Self { tool, chance, step, attempt, error, rotating, superseded }
         })
     }
@@ -95,7 +99,8 @@ impl KeyOperator {
     }
 
     fn begin(&mut self, step: Step) {
-        let (client, executor): (_, &dyn Executor) = (self.tool.client(), &self.tool.process);
+        let client = self.tool.client();
+        let executor: &dyn Executor = &self.tool.process;
         self.step = Some(step);
         self.attempt = Some(executor.start(Box::pin(async move {
             match step {
@@ -114,7 +119,8 @@ impl World {
         let pause = match (operator.step, operator.attempt.as_mut().map(oneshot::Receiver::try_recv)) {
             (Some(step), Some(Ok(result))) => {
                 self.trace.words(self.schedule.now(), "keys", &format!("{step:?}: {result:?}"));
-                (operator.attempt, operator.error) = (None, result.err());
+                operator.attempt = None;
+                operator.error = result.err();
                 self.coverage.add(Seen::KeysRepeated, u64::from(operator.error.is_some()));
                 Some(if operator.error.is_some() {
                     RETRY_MICROS
@@ -154,6 +160,7 @@ impl World {
                 }
             }
         }
+
         let node = operator.chance.pick(&self.node_ids()).filter(|_| !self.calm && operator.chance.one_in(6));
         if let Some(state) = node.and_then(|node| self.nodes.get_mut(&node))
             && let Some(running) = &mut state.running
@@ -172,6 +179,7 @@ impl World {
         {
             return Some(Step::Retire(settings.masters.start));
         }
+
         may_rotate.then(|| {
             operator.rotating = self.oracles.encryption.used();
             settings.masters.end += 1;
@@ -209,6 +217,7 @@ impl World {
             (FaultKind::KillProcess, FaultEnd::KillAgain { node }),
             (FaultKind::CutAllPower, FaultEnd::CutAll),
         ];
+
         if let Some((kind, fault)) = chance.pick(&faults)
             && self.settings.faults.iter().any(|(active, _)| *active == kind)
             && !self.calm
@@ -235,6 +244,7 @@ impl World {
             refused.map_err(|seen| Violation::of(REFUSED, format!("node {node}: {seen}")))?;
             self.coverage.note(Seen::WrongMasterKey);
         }
+
         if chance.one_in(4) {
             self.trace.note(self.schedule.now(), "damage_key_files", &[("node", node.get())]);
             self.coverage.add(Seen::KeyFileDamaged, damage_key_files(&state.disk, chance));

@@ -36,7 +36,8 @@ use crate::world::{Event, World};
 /// a board without a battery.
 pub(crate) fn clock_error(chance: &mut Chance, far: bool) -> i64 {
     let most = if far { 30 * 24 * 3_600_000 } else { 20_000 };
-    let (ahead, behind) = (chance.below(most), chance.below(most));
+    let ahead = chance.below(most);
+    let behind = chance.below(most);
     i64::try_from(ahead).unwrap_or(0).saturating_sub(i64::try_from(behind).unwrap_or(0))
 }
 
@@ -71,11 +72,13 @@ impl World {
         if self.calm {
             return;
         }
+
         let delay = self.chance.duration(self.settings.fault_micros);
         self.schedule.after(delay, Event::Fault);
         let all: u64 = self.settings.faults.iter().map(|(_, weight)| *weight).sum();
         let mut at = self.chance.below(all);
         let mut chosen = None;
+
         for (kind, weight) in &self.settings.faults {
             if at < *weight {
                 chosen = Some(*kind);
@@ -83,6 +86,7 @@ impl World {
             }
             at = at.saturating_sub(*weight);
         }
+
         let nodes = self.node_ids();
         let (Some(kind), Some(node)) = (chosen, self.chance.pick(&nodes)) else { return };
         self.trace.note(self.schedule.now(), kind.name(), &[("node", node.get())]);
@@ -174,7 +178,8 @@ impl World {
     fn stop(&mut self, node: NodeId) -> bool {
         let Some(running) = self.running(node) else { return false };
         let (Some(handle), process) = (running.handle.clone(), running.process.clone()) else { return false };
-        let (broker, mut stopping) = (Arc::clone(&running.broker), handle.watch_stopping());
+        let broker = Arc::clone(&running.broker);
+        let mut stopping = handle.watch_stopping();
         process.spawn(Box::pin(async move {
             drop(stopping.wait_for(|stopping| *stopping).await);
             broker.begin_stop();
@@ -202,6 +207,7 @@ impl World {
                 self.links.cut(*other, node);
             }
         }
+
         let length = self.chance.between(100_000, 2_500_000);
         // The confirmation of a catalogue is valid for longer.
         let more = if self.settings.focus == Some(Focus::CutOff) { 4 * BOUND_MICROS / 3 } else { 0 };
@@ -236,6 +242,7 @@ impl World {
         };
         let unsynced = followers.iter().copied().find(has_unsynced);
         let Some(node) = unsynced.or_else(|| self.chance.pick(&followers)) else { return };
+
         // The leader cannot reach the other followers for a while. Otherwise they would have the
         // entries too.
         for other in self.node_ids() {
@@ -244,6 +251,7 @@ impl World {
                 self.links.cut(other, leader);
             }
         }
+
         self.kill(node, Crash::ProcessOnly);
         self.restart(node);
         let delay = self.chance.between(5_000, 250_000);
@@ -276,6 +284,7 @@ impl World {
                         self.links.cut(other, leader);
                     }
                 }
+
                 let is_running = self.running(node).is_some();
                 self.coverage.add(Seen::ReviveThenCut, u64::from(is_running));
                 self.kill(node, Crash::LoseUnsynced);

@@ -86,11 +86,13 @@ impl World {
         if self.calm {
             return Ok(());
         }
+
         let delay = self.chance.duration(self.settings.operator_micros);
         self.schedule.after(delay, Event::Operate);
         let kinds = self.settings.operator.clone();
         let Some(kind) = self.chance.pick(&kinds) else { return Ok(()) };
         self.switch_off_removed();
+
         match kind {
             OperatorKind::AddNode => self.add_node(),
             OperatorKind::RemoveNode => self.remove_node(),
@@ -124,6 +126,7 @@ impl World {
         if count >= NODES_MAX || self.best_catalogue().is_none() {
             return;
         }
+
         self.next_node = number.saturating_add(1);
         self.coverage.note(Seen::NodeAdded);
         self.trace.note(self.schedule.now(), "add_node", &[("node", number)]);
@@ -150,10 +153,12 @@ impl World {
             self.coverage.note(Seen::RemovalRefused);
             return;
         }
+
         // The leader may not have noticed yet that another node is down.
         if self.stable_members().is_none() || !self.is_whole_without(node) {
             return;
         }
+
         self.coverage.note(Seen::NodeDrained);
         self.trace.note(self.schedule.now(), "drain", &[("node", node.get())]);
         self.change_asked = self.schedule.now();
@@ -219,6 +224,7 @@ impl World {
                 self.join_with_new_disk(node);
                 continue;
             }
+
             match catalogue.member(node).map(|known| known.state) {
                 Some(NodeState::Active | NodeState::Joining) => {
                     self.ask(leader, MetaCommand::DrainNode { node });
@@ -241,14 +247,17 @@ impl World {
             .map(|(id, _)| id)
             .collect();
         let copies = self.chance.between(1, 3);
+
         while u64::try_from(nodes.len()).is_ok_and(|left| left > copies) {
             let gone = self.chance.pick(&nodes);
             nodes.retain(|node| Some(*node) != gone);
         }
+
         let lost_state = nodes.iter().filter(|node| !self.is_whole(&catalogue, **node)).count();
         if count >= GROUPS_MAX || nodes.is_empty() || lost_state > 1 || lost_state == nodes.len() {
             return;
         }
+
         self.change_asked = self.schedule.now();
         let fixed = u32::try_from(nodes.len()).unwrap_or(1);
         let auto = lost_state == 0 && self.chance.one_in(2);
@@ -333,6 +342,7 @@ impl World {
         if self.survey.as_ref().is_some_and(is_open) {
             return;
         }
+
         self.survey = None;
         let Some(members) = self.stable_members() else { return };
         let mut open = BTreeMap::new();
@@ -355,6 +365,7 @@ impl World {
         if self.schedule.now() < self.change_asked.after(CHANGE_MICROS) || moves_only_replica(&catalogue) {
             return None;
         }
+
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
         let runs = |(id, state): (NodeId, NodeState)| {
             (state == NodeState::Active && self.handle(id).is_some()).then_some(id)
@@ -371,16 +382,19 @@ impl World {
             ("replicas", u64::try_from(readiness.replicas.len()).unwrap_or(u64::MAX)),
         ];
         self.trace.note(self.schedule.now(), "readiness", &fields);
+
         let Some(survey) = &mut self.survey else { return Ok(()) };
         let Some(process) = survey.open.remove(&node) else { return Ok(()) };
         if !readiness.ready {
             self.survey = None;
             return Ok(());
         }
+
         survey.ready.insert(node, process);
         if !survey.open.is_empty() {
             return Ok(());
         }
+
         let Some(Survey { loss, ready, is_second, since, .. }) = self.survey.take() else { return Ok(()) };
         // A node that is asked early may need another disk by the time of the last answer.
         if !is_second || since.after(ANSWERS_MICROS) < self.schedule.now() {
@@ -388,15 +402,18 @@ impl World {
             self.survey(loss, true);
             return Ok(());
         }
+
         let asked: Vec<NodeId> = ready.keys().copied().collect();
         let is_same = |(node, process): (&NodeId, &u64)| {
             let running = self.nodes.get(node).and_then(|state| state.running.as_ref());
             running.is_some_and(|running| running.process.number == *process)
         };
+
         // Nobody removes a disk while another node is joining or leaving.
         if self.calm || !ready.iter().all(is_same) || self.stable_members().is_none_or(|now| now != asked) {
             return Ok(());
         }
+
         self.losses.pop_front();
         let able = self.can_be_lost();
         match loss {
@@ -443,6 +460,7 @@ impl World {
             };
             catalogue.groups().any(|(group, placement)| alone(placement) && matters(&catalogue, group))
         };
+
         let mut nodes = self.node_ids();
         nodes.retain(|node| !has_vote_alone(node) && self.is_whole_without(*node));
         nodes
@@ -475,6 +493,7 @@ impl World {
             // The power fails, and one disk does not survive it.
             self.cut_all_power();
         }
+
         self.coverage.note(Seen::Wiped);
         let old = self.handle(node).map(|handle| handle.identity().incarnation);
         self.kill(node, Crash::LoseUnsynced);
@@ -489,11 +508,13 @@ impl World {
         self.trace.note(self.schedule.now(), "lose_raft_log", &[("node", node.get())]);
         self.coverage.note(Seen::RaftLogLost);
         self.crash(node, Crash::LoseUnsynced);
+
         let forgot = self.oracles.raft_logs.replicas_on(node);
         let Some(state) = self.nodes.get_mut(&node) else { return Ok(()) };
         let path = Path::new(RAFT_LOG);
         let storage = state.disk.storage();
         let length = storage.open(path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
+
         // Otherwise the node would refuse to start.
         let has_others = state
             .checkpoints(false)
@@ -510,6 +531,7 @@ impl World {
                 removed => removed.and_then(|()| storage.sync_dir(Path::new("/data/raft"))),
             }
         };
+
         state.forgot.extend(forgot);
         state.has_lost = true;
         removed.map_err(|error| Violation::of("the simulated disk works", error.to_string()))?;
@@ -520,6 +542,7 @@ impl World {
                 self.oracles.amnesia.lost_one(group, replica);
             }
         }
+
         self.oracles.raft_logs.lost(node);
         self.refuse_checkpoints(node);
         Ok(())

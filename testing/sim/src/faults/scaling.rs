@@ -48,7 +48,8 @@ impl Scaling {
 impl World {
     /// Makes a random change, and schedules the next one.
     pub(crate) fn scale(&mut self) {
-        let (chance, settings) = (&mut self.scaling.chance, &self.settings.scaling);
+        let chance = &mut self.scaling.chance;
+        let settings = &self.settings.scaling;
         let Some(kind) = chance.pick(&settings.kinds).filter(|_| !self.calm) else { return };
         self.schedule.after(chance.below(settings.change_micros), Event::Scale);
         self.make_change(kind);
@@ -62,8 +63,10 @@ impl World {
     }
 
     fn make_change(&mut self, kind: ScalingKind) -> Option<()> {
-        let ((leader, catalogue), nodes) = (self.best_catalogue()?, self.node_ids());
-        let (node, balance) = (self.scaling.chance.pick(&nodes)?, catalogue.balance());
+        let (leader, catalogue) = self.best_catalogue()?;
+        let nodes = self.node_ids();
+        let node = self.scaling.chance.pick(&nodes)?;
+        let balance = catalogue.balance();
         let command = match kind {
             ScalingKind::Split => self.any_split(&catalogue)?,
             ScalingKind::Replicas => self.any_replicas(&catalogue)?,
@@ -84,6 +87,7 @@ impl World {
             ScalingKind::Outage => return self.scaling.dead.is_none().then(|| self.begin_long_outage(node)),
             ScalingKind::Grow => return (nodes.len() < 5).then(|| self.add_node()),
         };
+
         self.trace.words(self.schedule.now(), "scale", &format!("{command:?}"));
         self.ask(leader, command);
         Some(())
@@ -94,7 +98,8 @@ impl World {
         let all: Vec<_> = catalogue.channels().flat_map(|channel| channel.logs()).collect();
         let (first, group) = chance.pick(&all).filter(|_| forced.len() < FORCED_SPLITS_MAX)?;
         let chosen = all.into_iter().filter(|(log, of)| *of == group && (*log == first || chance.one_in(2)));
-        let (child, replication) = (catalogue.next_group(), catalogue.group(group)?.replication);
+        let child = catalogue.next_group();
+        let replication = catalogue.group(group)?.replication;
         forced.insert(child);
         let plan = SplitPlan { child, replication, logs: chosen.map(|(log, _)| log).collect() };
         Some(MetaCommand::PlanSplit { group, plan })
@@ -108,6 +113,7 @@ impl World {
                 .nodes
                 .values()
                 .all(|state| state.damaged_files.is_empty() && self.is_whole(catalogue, state.id));
+
         let generations: Vec<_> = catalogue.channels_of_clients().map(|channel| channel.generation).collect();
         let generation = self.scaling.chance.pick(&generations)?;
         let count = self.scaling.chance.pick(&[1, 3, 5]).filter(|count| *count > 1 || is_intact)?;
@@ -133,7 +139,8 @@ impl World {
 
     /// `node` has taken a step of a split. In some runs a fault follows before the next one.
     pub(crate) fn disturb_split(&mut self, node: NodeId) {
-        let (chance, settings) = (&mut self.scaling.chance, &self.settings);
+        let chance = &mut self.scaling.chance;
+        let settings = &self.settings;
         if settings.scaling.disturb_one_in.is_some_and(|count| chance.one_in(count)) {
             let delay = chance.sometimes(2, 0..=2 * (settings.disk_micros + settings.network.delay_micros));
             self.schedule.after(delay.unwrap_or(0), Event::FaultEnd(FaultEnd::DuringSplit { node }));
@@ -156,6 +163,7 @@ impl World {
                 KillProcess,
             ]);
         }
+
         let kind = self.scaling.chance.pick(&kinds).filter(|_| !self.scaling.chance.one_in(5));
         self.trace.words(self.schedule.now(), "during_split", &format!("node {node}: {kind:?}"));
         self.coverage.note(Seen::SplitDisturbed);

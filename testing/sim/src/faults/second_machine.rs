@@ -38,10 +38,12 @@ impl World {
         self.trace.note(self.schedule.now(), "second_machine", &[("node", node.get())]);
         self.coverage.note(Seen::SecondMachine);
         self.kill(node, Crash::ProcessOnly);
+
         let start = self.start_of(node, Start::Join);
         let mut machine = SimNode::new(node, SimDisk::new(self.chance.draw()), start);
         // It has a correct clock.
         self.oracles.log_start.clock(node, 0);
+
         let Some(state) = self.nodes.get_mut(&node) else { return };
         machine.sessions = state.sessions;
         machine.start(&self.settings, &self.processes, &self.links, &self.store);
@@ -66,9 +68,11 @@ impl World {
         };
         let node = machine.id;
         self.links.leave(node);
+
         let remains = machine.running.as_ref().map(|running| self.processes.kill(running.process.number));
         machine.disk.crash(Crash::LoseUnsynced);
         drop(remains);
+
         let known = self.newest_catalogue();
         let known =
             known.as_ref().and_then(|catalogue| catalogue.member(node)).map(|known| known.incarnation);
@@ -76,6 +80,7 @@ impl World {
             let seen = format!("a second machine has taken over the id of node {node} within seconds");
             return Err(Violation::of("a node id belongs to one machine", seen));
         }
+
         self.restart(node);
         Ok(())
     }

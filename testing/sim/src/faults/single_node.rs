@@ -27,6 +27,7 @@ impl World {
         if !self.focused.kept_files.is_empty() || !self.chance.one_in(8) {
             return Ok(());
         }
+
         let group = self.any_group(1);
         let replicas = self.oracles.raft_logs.replicas_on(node);
         let replica = replicas.into_iter().find(|(of, _)| *of == group);
@@ -35,6 +36,7 @@ impl World {
         if files.is_empty() {
             return Ok(());
         }
+
         let fields = [("node", node.get()), ("group", group.get())];
         self.trace.note(self.schedule.now(), "lose_part", &fields);
         self.coverage.note(Seen::OnlyCopyDamaged);
@@ -44,6 +46,7 @@ impl World {
         if self.chance.one_in(2) {
             return self.mark_damaged(node, group, replica);
         }
+
         let dir = PathBuf::from(DATA).join("checkpoints").join(group.to_string());
         self.nodes.get(&node).map_or(Ok(()), |state| remove_files(state, &dir))
     }
@@ -60,6 +63,7 @@ impl World {
                 dir.join(log.partition.to_string())
             })
             .collect();
+
         let mut files = self.nodes.get(&node).map(|state| state.disk.files()).unwrap_or_default();
         files.retain(|file| dirs.iter().any(|dir| file.starts_with(dir)));
         files
@@ -73,11 +77,13 @@ impl World {
         if self.focused.kept_files.is_empty() {
             return Ok(false);
         }
+
         self.nodes.values().filter_map(SimNode::handle).for_each(NodeHandle::request_checkpoints);
         self.check_needed()?;
         let on_disk =
             |state: &SimNode| state.disk.files().into_iter().map(|file| (state.id, file)).collect::<Vec<_>>();
         let files = self.nodes.values().flat_map(on_disk).collect();
+
         if let Some((node, file)) = self.focused.kept_files.difference(&files).next() {
             let seen = format!(
                 "node {node}: {} is deleted, but its group needs it for its recovery",
@@ -85,6 +91,7 @@ impl World {
             );
             return Err(Violation::of("records are deleted only on request", seen));
         }
+
         self.converged = self.schedule.now() > self.calm_since.after(REST_MICROS);
         Ok(true)
     }

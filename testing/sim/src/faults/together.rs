@@ -38,6 +38,7 @@ impl SimNode {
         if !is_reference(&stored) {
             return self.mark_entry(group, replica, index.get()).map(|()| replica);
         }
+
         let place: BatchPlace = FieldReader::new(&stored.data).get("place").ok()?;
         let (position, length): (u64, u32) =
             FieldReader::new(stored.data.get(FRAME_AT..)?).get("frame").ok()?;
@@ -57,7 +58,8 @@ impl SimNode {
 
     /// Damages what the raft log itself has of an entry.
     fn mark_entry(&self, group: GroupId, replica: ReplicaId, index: u64) -> Option<()> {
-        let (storage, dir) = (self.disk.storage(), PathBuf::from(DATA).join("raft"));
+        let storage = self.disk.storage();
+        let dir = PathBuf::from(DATA).join("raft");
         let path = dir.join(format!("entries-{group}-{replica}"));
         let marks = storage
             .open(&path, OpenMode::ReadWrite)
@@ -74,6 +76,7 @@ impl World {
         if self.calm {
             return;
         }
+
         let delay = self.chance.duration(self.settings.entry_damage_micros);
         self.schedule.after(delay, Event::DamageEntries);
         let group = self.any_group(0);
@@ -83,6 +86,7 @@ impl World {
                 damaged.push(node);
             }
         }
+
         self.coverage.add(Seen::EntriesDamaged, u64::from(damaged.len() > 1));
         if self.chance.one_in(4) {
             for node in damaged {
@@ -106,6 +110,7 @@ impl World {
             self.chance.between(span.first.get(), last.get())
         };
         let is_unreadable = self.chance.one_in(3);
+
         state.mark_entry(group, replica, if is_unreadable { index | SimLog::UNREADABLE } else { index })?;
         self.coverage.add(Seen::EntryUnreadable, u64::from(is_unreadable));
         let fields = [("node", node.get()), ("group", group.get()), ("index", index)];
@@ -125,10 +130,14 @@ impl World {
         if !self.nodes.values().all(is_whole) {
             return false;
         }
+
         self.cut_all_power();
-        let (mut entries, nodes) = (self.repairable_entries(group).unwrap_or_default(), self.node_ids());
-        let (first, count) = (narrow(self.chance.below(3)), narrow(self.chance.between(2, 6)));
+        let mut entries = self.repairable_entries(group).unwrap_or_default();
+        let nodes = self.node_ids();
+        let first = narrow(self.chance.below(3));
+        let count = narrow(self.chance.between(2, 6));
         let count = count.min(entries.len());
+
         for node in nodes.iter().cycle().skip(first).take(count) {
             let index = entries.swap_remove(narrow(self.chance.below(wide(entries.len()))));
             // An unreadable reference does not tell its term, so the next entry must.
@@ -139,9 +148,11 @@ impl World {
             if let Some(replica) = replica {
                 self.focused.damaged.entry((group, replica)).or_default().push(index);
             }
+
             let fields = [("node", node.get()), ("group", group.get()), ("index", index.get())];
             self.trace.note(self.schedule.now(), "damage_uncovered_entry", &fields);
         }
+
         self.coverage.add(Seen::UncoveredEntriesDamaged, u64::from(count > 1));
         true
     }
@@ -155,7 +166,8 @@ impl World {
 
     /// Checks that a replica on `node` has given up its repair only if the other nodes lack one of its damaged entries.
     pub(crate) fn check_given_up(&self, node: NodeId, status: &GroupStatus) -> Result<(), Violation> {
-        let (group, replica) = (status.group, status.replica);
+        let group = status.group;
+        let replica = status.replica;
         let is_lost = status.halted.as_ref().is_some_and(HaltReason::lost_state);
         let Some(damaged) = self.focused.damaged.get(&(group, replica)).filter(|_| is_lost) else {
             return Ok(());
@@ -165,6 +177,7 @@ impl World {
         let has_copy = |index: &RaftIndex| {
             logs.iter().any(|log| log.entries(group, *index, RaftIndex(index.get() + 1), 0).is_ok())
         };
+
         if damaged.iter().all(has_copy) {
             let seen = format!("node {node}, group {group}, replica {replica}: other nodes have {damaged:?}");
             return Err(Violation::of("a replica gives up only a repair that cannot succeed", seen));
@@ -181,9 +194,11 @@ impl World {
             checkpoint.members.contains(log.replica?).then_some((checkpoint.applied.index, log))
         };
         let logs = self.nodes.values().map(read).collect::<Option<Vec<_>>>()?;
-        let (covered, (_, any)) = (logs.iter().map(|(covered, _)| *covered).max()?, logs.first()?);
+        let covered = logs.iter().map(|(covered, _)| *covered).max()?;
+        let (_, any) = logs.first()?;
         let is_repairable = |index: &RaftIndex| {
-            let (term, after) = (any.term(*index), RaftIndex(index.get() + 1));
+            let term = any.term(*index);
+            let after = RaftIndex(index.get() + 1);
             let tells_term = |log: &GroupLog| log.references.contains(index) || log.term(after) == term;
             term.is_some() && logs.iter().all(|(_, log)| log.term(*index) == term && tells_term(log))
         };
@@ -196,6 +211,7 @@ impl World {
         let mut nodes = self.node_ids();
         let spared = self.chance.pick(&nodes).filter(|_| self.chance.one_in(2));
         nodes.retain(|node| Some(*node) != spared);
+
         // The child of a split has files before it has a raft log.
         if !self.chance.one_in(8)
             || nodes.iter().any(|node| {
@@ -205,6 +221,7 @@ impl World {
             self.schedule.after(100_000, Event::Trouble);
             return Ok(());
         }
+
         self.trace.note(self.schedule.now(), "damage_majority", &[("group", group.get())]);
         self.coverage.note(Seen::MajorityDamaged);
         for node in nodes {

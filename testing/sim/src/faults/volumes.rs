@@ -68,7 +68,9 @@ impl WrongVolume {
     fn check(&self) -> Result<(), Violation> {
         let running = self.machine.statuses().into_iter().find(|status| status.halted.is_none());
         let Some(status) = running.filter(|_| self.kind == Kind::Informed) else { return Ok(()) };
-        let (node, role, group) = (self.machine.id, status.role, status.group);
+        let node = self.machine.id;
+        let role = status.role;
+        let group = status.group;
         let seen = format!("node {node} has said that it is retired, and is {role:?} in group {group}");
         Err(Violation::of("a retired directory takes part in nothing", seen))
     }
@@ -80,6 +82,7 @@ impl World {
         if self.calm {
             return Ok(());
         }
+
         self.schedule.after(LOOK_MICROS, Event::Volumes);
         for node in self.node_ids() {
             let Some(wrong) = self.volumes.wrong.get_mut(&node) else { continue };
@@ -93,6 +96,7 @@ impl World {
                 self.crash(node, Crash::LoseUnsynced);
             }
         }
+
         self.return_retired_volumes();
         let may_begin = match self.volumes.wrong.len() {
             0 => self.stable_members().is_some() && self.volumes.shelf.is_empty() || self.chance.one_in(10),
@@ -108,14 +112,17 @@ impl World {
         let mut whole = self.node_ids();
         // A genesis also names founders that are still empty.
         whole.retain(|node| self.is_whole(&catalogue, *node) && self.has_meta_replica(*node));
+
         // No node can know of damage that no scrub has found yet.
         let is_damaged = self.nodes.values().any(|state| state.has_lost || !state.damaged_files.is_empty());
         if whole.len() < 2 || is_damaged || self.volumes.wrong.len() >= MISSING_MAX {
             return None;
         }
+
         let node = self.chance.pick(&whole)?;
         let kind = Kind::Missing(self.handle(node)?.identity().incarnation);
-        let (disk, length) = (SimDisk::new(self.chance.draw()), self.chance.between(5_000_000, 10_000_000));
+        let disk = SimDisk::new(self.chance.draw());
+        let length = self.chance.between(5_000_000, 10_000_000);
         self.boot(node, disk, kind, length, Seen::NoVolume);
         Some(())
     }
@@ -135,6 +142,7 @@ impl World {
         if self.volumes.shelf.is_empty() || !self.untold.is_empty() {
             return;
         }
+
         self.nodes.values().filter_map(SimNode::handle).for_each(NodeHandle::request_checkpoints);
         let durable: Option<Vec<_>> = self.nodes.values().map(SimNode::durable_catalogue).collect();
         let Some(durable) = durable else { return };
@@ -153,6 +161,7 @@ impl World {
         self.trace.note(self.schedule.now(), seen.name(), &[("node", node.get())]);
         self.coverage.note(seen);
         self.kill(node, Crash::LoseUnsynced);
+
         let Some(state) = self.nodes.get(&node) else { return };
         let plan = FoundingPlan { hosts: self.nodes.keys().copied().collect(), ..FoundingPlan::default() };
         let machine = SimNode {
@@ -161,6 +170,7 @@ impl World {
             master_keys: (kind == Kind::Retired && self.keys.is_some()).then(|| master_keys(0..MASTERS_MAX)),
             ..SimNode::new(node, disk, Start::ByRule(plan))
         };
+
         let until = self.schedule.now().after(length_micros);
         self.volumes.wrong.insert(node, WrongVolume { machine, kind, until });
         self.restart(node);
@@ -226,11 +236,13 @@ impl World {
         if let (MetaCommand::ForgetNode { node }, Outcome::Noted) = (command.plain(), outcome) {
             self.volumes.joined.insert(*node, None);
         }
+
         let (MetaCommand::JoinNode(record), Outcome::NodeRegistered) = (command.plain(), outcome) else {
             return;
         };
         let node = record.node;
         self.volumes.joined.insert(node, Some(record.incarnation));
+
         let Some(Kind::Missing(old)) = self.volumes.wrong.get(&node).map(|wrong| wrong.kind) else { return };
         if old != record.incarnation {
             self.trace.note(self.schedule.now(), "volume_replaced", &[("node", node.get())]);

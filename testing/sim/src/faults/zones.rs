@@ -52,12 +52,14 @@ impl World {
 
     /// Takes the next step of a run with the focus on zones.
     pub(super) fn lose_zones_in_turn(&mut self) -> Result<(), Violation> {
-        let (now, acknowledged) = (self.schedule.now(), self.oracles.acknowledged_durability.count());
+        let now = self.schedule.now();
+        let acknowledged = self.oracles.acknowledged_durability.count();
         let Some(outage) = self.focused.outage else { return self.begin_outage() };
         if now < outage.since.after(NOTICED_MICROS) {
             self.focused.outage = Some(Outage { acknowledged, ..outage });
             return Ok(());
         }
+
         let catalogue = self.newest_catalogue();
         let mut groups = catalogue.iter().flat_map(|catalogue| catalogue.groups()).map(|(group, _)| group);
         let unled = groups.find(|group| !self.leader(*group).is_some_and(|(_, status)| status.serves));
@@ -66,6 +68,7 @@ impl World {
             Some(Slowness::Disks { .. }) => (Seen::SlowDisksSurvived, SLOW_PROGRESS_MICROS),
             Some(Slowness::Processors { .. }) => (Seen::SlowProcessorsSurvived, SLOW_PROGRESS_MICROS),
         };
+
         if unled.is_none() && acknowledged > outage.acknowledged {
             self.coverage.note(survived);
             self.focused.outage = None;
@@ -87,16 +90,20 @@ impl World {
             && catalogue.groups().all(|(_, placement)| is_settled(placement))
             && plan(&catalogue, &alive).is_empty();
         let Some(node) = self.chance.pick(&nodes).filter(|_| is_at_rest) else { return Ok(()) };
+
         self.check_spread_of(|group| !catalogue.is_splitting(group))?;
-        let (zone, since) = (self.settings.zone_of(node), self.schedule.now());
+        let zone = self.settings.zone_of(node);
+        let since = self.schedule.now();
         if self.split_needs_zone(&catalogue, zone) {
             return Ok(());
         }
+
         self.trace.words(since, "lose_zone", &format!("{zone:?}"));
         self.coverage.note(Seen::LoseZone);
         if let Some(slowness) = self.settings.slowness {
             self.processes.slow_down(slowness);
         }
+
         for node in self.nodes_in(zone) {
             let seed = self.chance.draw();
             self.kill(node, Crash::PowerCut { seed });

@@ -103,6 +103,7 @@ impl AcknowledgedDurability {
         if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
             return Ok(());
         }
+
         let durable = log.map_or(0, |log| log.durable.max(log.base));
         // An answer may wait so long for the disk that a later leader replaces its entries in the same write. Its own leader has
         // then lost its quorum, so it is as harmless as one that the network delays.
@@ -133,6 +134,7 @@ impl AcknowledgedDurability {
                  {have:?}; the voters, by membership entry, are {quorums:?}"
             )
         })?;
+
         if let Some(members) = members {
             quorums.insert(*index, Quorum::from(members));
             if quorums.len() > MEMBERS_KEPT {
@@ -160,6 +162,7 @@ impl AcknowledgedDurability {
                 "log {log}: {name:?} was acknowledged first as {before:?}, then as {stands:?}"
             ));
         }
+
         self.by_offset.entry(log).or_default().insert(stands.first, name);
         self.count = self.count.saturating_add(1);
         match history.at(log, stands.first).filter(|read| !stands.is(name, read)) {
@@ -207,6 +210,7 @@ impl AcknowledgedDurability {
             if stands.first < start {
                 continue;
             }
+
             let read = history.at(log, stands.first).filter(|_| stands.last < end);
             holds(PROPERTY, read.is_some_and(|read| stands.is(*name, &read)), || {
                 format!(
@@ -243,7 +247,10 @@ mod tests {
             logs.wrote(NodeId(*replica), ReplicaId(*replica), &write);
             logs.synced(NodeId(*replica));
         }
-        let (index, term, entry) = (RaftIndex(index), Term(1), entry(index, 1, data));
+
+        let entry = entry(index, 1, data);
+        let index = RaftIndex(index);
+        let term = Term(1);
         (Committed { index, term, token: None, members: None, entry }, logs)
     }
 
@@ -259,10 +266,12 @@ mod tests {
         let (at, mut logs) = on_disk(2, b"a", &[1]);
         let write = GroupWrite { entries: vec![at.entry.clone()], ..GroupWrite::new(GROUP) };
         logs.wrote(NodeId(2), ReplicaId(2), &write);
+
         let mut three = with_voters(&[1, 2, 3], &[]);
         assert!(three.committed(GROUP, &at, &logs).is_err(), "the second copy is only in a page cache");
         logs.synced(NodeId(2));
         assert_eq!(three.committed(GROUP, &at, &logs), Ok(()));
+
         let mut joint = with_voters(&[1, 2, 3], &[4, 5, 6]);
         assert!(joint.committed(GROUP, &at, &logs).is_err(), "none of the outgoing voters has it");
         let mut two = with_voters(&[1, 9], &[]);
@@ -278,6 +287,7 @@ mod tests {
         let both = [1, 2].map(|id| (ReplicaId(id), NodeId(id)));
         let change = Committed { members: Some(Members::of_voters(both.into())), ..change };
         assert_eq!(checker.committed(GROUP, &change, &logs), Ok(()));
+
         let (first, logs) = on_disk(3, b"", &[1]);
         assert_eq!(checker.committed(GROUP, &first, &logs), Ok(()), "a new leader's first entry");
         let (append, logs) = on_disk(4, b"append", &[1]);
@@ -303,6 +313,7 @@ mod tests {
         let mut held = Held::default();
         held.take(&GroupWrite { entries: vec![entry(4, 2, b"")], ..GroupWrite::new(GROUP) });
         held.durable = 4;
+
         let sent = |term| {
             let mut message = Message { from: 1, index: 5, term, ..Message::default() };
             message.set_msg_type(MessageType::MsgAppendResponse);
@@ -316,18 +327,21 @@ mod tests {
     fn an_acknowledged_batch_that_cannot_be_read_back_is_a_violation() {
         let mut checker = AcknowledgedDurability::default();
         let mut history = History::default();
-        let (read, other) = (example(1, 0, 0, 3), example(2, 0, 0, 3));
+        let read = example(1, 0, 0, 3);
+        let other = example(2, 0, 0, 3);
         let name = read.name.unwrap();
         assert_eq!(checker.acknowledged(LOG, name, stands(&read), &history), Ok(()));
         assert!(checker.all_read(LOG, Offset(0), Offset(4), &history).is_err(), "the batch was not read");
         assert_eq!(checker.all_read(LOG, Offset(4), Offset(4), &history), Ok(()), "the batch was trimmed");
         assert!(checker.read(LOG, &other).is_err(), "the log has another batch there");
+
         history.note(LOG, read);
         assert_eq!(checker.all_read(LOG, Offset(0), Offset(4), &history), Ok(()));
         assert!(
             checker.all_read(LOG, Offset(0), Offset(2), &history).is_err(),
             "the log ends before the last record of the batch"
         );
+
         let elsewhere = Stands { first: Offset(8), ..stands(&read) };
         assert!(checker.acknowledged(LOG, name, elsewhere, &history).is_err(), "acknowledged at two offsets");
         let taken = other.name.unwrap();

@@ -61,7 +61,9 @@ impl Oracles {
         for id in self.backups.needed(period) {
             holds(RECORDS, logs.contains_key(&id), || format!("log {id} is missing"))?;
         }
-        let (mut writes, empty) = (Writes::new(), Log::default());
+
+        let mut writes = Writes::new();
+        let empty = Log::default();
         for (&id, new) in logs {
             let log = Compared {
                 oracles: self,
@@ -70,12 +72,14 @@ impl Oracles {
                 old: self.backups.logs.get(&id).unwrap_or(&empty),
                 new,
             };
+
             log.check_records(&mut writes)?;
             log.check_staged(&mut writes)?;
             log.check_positions()?;
             log.check_queues(logs, seen)?;
             seen.add(Seen::BackupRestored, u64::from(!new.records.is_empty()));
             seen.add(Seen::OffsetRestored, wide(new.commits.len()));
+
             let is_aborted_here = |offset: &&Offset| {
                 !new.committed.contains(offset) && log.outcome(**offset) == Some(TransactionEnd::Committed)
             };
@@ -84,6 +88,7 @@ impl Oracles {
                 wide(new.records.keys().filter(is_aborted_here).count()),
             );
         }
+
         for (key, (shown, hidden)) in &writes {
             let outcome = self.transactions.ledger.outcome(*key);
             let is_committed = outcome == Some(TransactionEnd::Committed);
@@ -111,7 +116,8 @@ impl Compared<'_> {
     /// Whether retention, a trim or compaction may have removed a record before the backup ended. Only a record that the
     /// backup has can replace another one.
     fn may_lack(self, record: &Record) -> bool {
-        let (offset, at_end) = (record.offset, |offsets: &Timeline<Offset>| offsets.at_end(self.period));
+        let offset = record.offset;
+        let at_end = |offsets: &Timeline<Offset>| offsets.at_end(self.period);
         let is_replaced = || {
             let mut later = self
                 .old
@@ -120,6 +126,7 @@ impl Compared<'_> {
                 .take_while(|(later, _)| **later < self.new.offsets.end);
             later.any(|(_, (_, later))| later.key == record.key)
         };
+
         let is_obsolete = || {
             record.value.is_none() || self.outcome(offset) == Some(TransactionEnd::Aborted) || is_replaced()
         };
@@ -132,22 +139,27 @@ impl Compared<'_> {
         holds(RECORDS, name == Some(&new.channel), || {
             format!("log {id} of {name:?} is in channel {}", new.channel)
         })?;
+
         for (offset, found) in &new.records {
             let appended = old.records.get(offset).map(|(_, record)| record);
             holds(RECORDS, appended == Some(found), || {
                 format!("log {id} has {found:?}, but {appended:?} was appended")
             })?;
         }
+
         for (offset, (at, record)) in &old.records {
-            let (is_there, is_visible) = (new.records.contains_key(offset), new.committed.contains(offset));
+            let is_there = new.records.contains_key(offset);
+            let is_visible = new.committed.contains(offset);
             if !is_there && self.may_lack(record) {
                 continue;
             }
+
             // A backup has no gap, whenever its records were appended.
             let is_needed = *at < self.period.began || new.records.range(offset..).next().is_some();
             holds(RECORDS, is_there || !is_needed, || {
                 format!("log {id}, {:?}, lacks {record:?} of {at}", new.offsets)
             })?;
+
             if let Some(key) = self.transaction(*offset) {
                 let (shown, hidden) = writes.entry(key).or_default();
                 (if is_visible { shown } else { hidden }).push(format!("offset {offset} of log {id}"));
@@ -171,6 +183,7 @@ impl Compared<'_> {
             holds(ATOMIC, found.is_none() || place.is_some(), || {
                 format!("group {group} has the offset of {found:?}, which is not committed")
             })?;
+
             for (number, (key, metadata)) in
                 staged.iter().enumerate().filter(|(_, (key, _))| is_committed(*key))
             {
@@ -185,15 +198,18 @@ impl Compared<'_> {
     fn check_positions(self) -> Result<()> {
         let Self { id, old, new, period, .. } = self;
         for (name, history) in old.cursors.iter().filter(|(_, history)| history.before(period).is_some()) {
-            let (found, possible) = (new.cursors.get(name), Vec::from_iter(history.during(period)));
+            let found = new.cursors.get(name);
+            let possible = Vec::from_iter(history.during(period));
             let shown =
                 |place: &Option<Offset>| place.map(|offset| offset.clamp(new.offsets.start, new.offsets.end));
             holds(POSITIONS, possible.iter().any(|place| shown(place).as_ref() == found), || {
                 format!("log {id}, {:?}: cursor {name} is at {found:?}, expected {possible:?}", new.offsets)
             })?;
         }
+
         for (group, history) in old.commits.iter().filter(|(_, history)| history.before(period).is_some()) {
-            let (found, possible) = (new.commits.get(group), Vec::from_iter(history.during(period)));
+            let found = new.commits.get(group);
+            let possible = Vec::from_iter(history.during(period));
             let shown = |(offset, metadata): &(i64, String)| {
                 ((*offset).min(new.offsets.end.get().cast_signed()), metadata.clone())
             };
@@ -201,6 +217,7 @@ impl Compared<'_> {
                 format!("log {id}, {:?}: group {group} has {found:?}, expected {possible:?}", new.offsets)
             })?;
         }
+
         // The commits of a deleted channel continue in its successor.
         for group in self.oracles.backups.inherited_groups(id, period) {
             holds(POSITIONS, new.commits.contains_key(group), || {
@@ -222,6 +239,7 @@ impl Compared<'_> {
                 .records
                 .range(history.first..)
                 .filter(|(offset, record)| new.committed.contains(offset) && !self.may_lack(record));
+
             for (offset, record) in jobs {
                 if self.oracles.queues.skips(group, record) {
                     let is_held = *offset >= queue.filters.start().unwrap_or(queue.progress.next);
@@ -231,11 +249,14 @@ impl Compared<'_> {
                     })?;
                     continue;
                 }
-                let (found, states) = (job_in(queue, record), history.jobs.get(offset));
+
+                let found = job_in(queue, record);
+                let states = history.jobs.get(offset);
                 let is_new = states.is_none_or(|states| states.before(period).is_none());
                 let mut possible =
                     Vec::from_iter(states.into_iter().flat_map(|states| states.during(period)).copied());
                 possible.extend(is_new.then_some(Job::Unfinished));
+
                 let is_found = |job: &Job| match (*job, found) {
                     // The copy of a letter is in another log, and that of a deleted channel in none.
                     (Job::GivenUp(Some((log, at))), Job::GivenUp(letter)) => {
@@ -243,6 +264,7 @@ impl Compared<'_> {
                     }
                     (job, found) => job == found,
                 };
+
                 holds(JOBS, possible.iter().any(is_found), || {
                     format!(
                         "log {id}, {group}, offset {offset}: {found:?}, expected {possible:?}; {:?}",

@@ -47,6 +47,7 @@ impl Compaction {
         if self.tombstones_ms.is_none() {
             return;
         }
+
         let written = self.written.entry(log).or_default();
         for record in records(batch) {
             let offset = base.plus(record.offset.get());
@@ -78,6 +79,7 @@ impl Compaction {
         if last.keys >= goal.keys && last.tombstones >= goal.tombstones {
             return Ok(());
         }
+
         let start = self.starts.get(&log).copied().unwrap_or_default();
         let is_new = last.tombstones.max(start) < goal.tombstones;
         let since = goals.iter().find(|(known, _)| known.keys >= goal.tombstones).map_or(now, |(_, at)| *at);
@@ -104,6 +106,7 @@ impl Compaction {
         holds(PROPERTY, first < self.may_lack(log), || {
             format!("log {log} on node {node}: the batch at {first} lacks records")
         })?;
+
         let written = self.written.get(&log);
         for record in records(batch) {
             let known = written.and_then(|written| written.get(&record.offset));
@@ -137,11 +140,13 @@ impl Compaction {
             .filter(stays)
             .map(|record| record.offset)
             .collect();
+
         let found = batches.iter().flat_map(records).map(|record| record.offset);
         let found: Vec<Offset> = found.filter(|offset| *offset >= start).collect();
         if found == expected {
             return Ok(());
         }
+
         let missing = expected.iter().find(|offset| !found.contains(offset));
         let extra = found.iter().find(|offset| !expected.contains(offset));
         let seen =
@@ -183,6 +188,7 @@ mod tests {
         for (base, batch) in (0..).zip(&all) {
             checker.appended(LOG, Offset(base), &batch_without_offset(batch));
         }
+
         let goal = |keys, tombstones| CompactionGoal { keys: Offset(keys), tombstones: Offset(tombstones) };
         assert_eq!(checker.aims(LOG, goal(3, 0), TimestampMs(0)), Ok(()));
         let [a, b, a_deleted, c_deleted] = all;

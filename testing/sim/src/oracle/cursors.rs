@@ -55,6 +55,7 @@ impl Cursors {
         if !self.continued.insert((log, before)) {
             return;
         }
+
         let names: Vec<String> =
             self.logs.get(&before).into_iter().flatten().map(|(name, _)| name.clone()).collect();
         for name in names {
@@ -95,6 +96,7 @@ impl Cursors {
         if let Some((name, at)) = found.iter().find(|(name, _)| !known.contains_key(*name)) {
             return broken(format!("cursor {name} is at {at}, but was never set in this generation"));
         }
+
         for (name, known) in known {
             let shown = |place: &CursorPosition| place.map(|offset| offset.max(start));
             let here = found.get(name).copied();
@@ -107,6 +109,7 @@ impl Cursors {
                 }
                 false => here.is_none() || known.ever.iter().any(|ever| shown(ever) == here),
             };
+
             if !possible {
                 return broken(format!(
                     "cursor {name} is at {here:?}, log start {start}, expected {known:?}"
@@ -136,6 +139,7 @@ mod tests {
         checker.confirmed(LOG, "a", Some(Offset(3)));
         checker.tried(LOG, "a", Some(Offset(5)));
         checker.confirmed(LOG, "a", Some(Offset(5)));
+
         let found = |start, found: &BTreeMap<String, Offset>, all| {
             checker.found(NodeId(0), LOG, Offset(start), found, all)
         };
@@ -154,6 +158,7 @@ mod tests {
         let mut checker = Cursors::default();
         checker.tried(LOG, "a", Some(Offset(3)));
         checker.continues(next, LOG);
+
         let found =
             |checker: &Cursors, offset| checker.found(NodeId(0), next, Offset(5), &at("a", offset), true);
         assert_eq!(found(&checker, 5), Ok(()));

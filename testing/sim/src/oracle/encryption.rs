@@ -80,6 +80,7 @@ impl Encryption {
         if !is_encrypted(batch) {
             return Ok(batch.clone());
         }
+
         let stored = StoredBatch::parse(batch.clone(), BatchLimits::CAP)
             .map_err(|error| Violation::of(READABLE, format!("log {log}: {error}")))?;
         Ok(self.decrypt(log, stored)?.bytes().clone())

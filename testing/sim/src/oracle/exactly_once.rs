@@ -32,6 +32,7 @@ impl ExactlyOnce {
         holds(PROPERTY, place == (read.first, read.last), || {
             format!("log {log}: {name:?} is at {} and at {}", place.0, read.first)
         })?;
+
         let before = places.range(..name.sequence).next_back().filter(|(_, before)| before.1 >= read.first);
         let after =
             places.range(name.sequence.saturating_add(1)..).next().filter(|(_, after)| after.0 <= read.last);

@@ -63,12 +63,14 @@ pub(crate) fn missing(intent: &Intent, looks: &[Look]) -> Option<String> {
             if let Some(gap) = missing_of(look, *wanted) {
                 return Some(gap);
             }
+
             let other = first.entry(*group).or_insert(look);
             if (other.last, other.term, other.leader) != (look.last, look.term, look.leader) {
                 return Some(format!("replicas differ: {other:?}, {look:?}"));
             }
         }
     }
+
     let wanted: BTreeSet<_> =
         intent.iter().flat_map(|(group, all)| all.keys().map(|replica| (*group, *replica))).collect();
     let surplus = looks.iter().find(|look| !wanted.contains(&(look.group, look.replica)));
@@ -108,6 +110,7 @@ impl Comparison {
         if known == state {
             return Ok(());
         }
+
         let parts = [
             ("applied", known.applied == state.applied),
             ("apply version", known.apply_version == state.apply_version),
@@ -115,6 +118,7 @@ impl Comparison {
             ("logs", known.logs == state.logs),
             ("state", known.state == state.state),
         ];
+
         let differing: Vec<_> = parts.iter().filter(|(_, same)| !same).map(|(name, _)| *name).collect();
         let what = differing.join(", ");
         Err(Violation::of(
@@ -132,7 +136,8 @@ impl Comparison {
     /// # Errors
     /// It differs from the file on another node.
     pub(crate) fn file(&mut self, node: NodeId, log: LogId, base: Offset, bytes: &[u8]) -> Result<()> {
-        let (hash, len) = (xxh3_64(bytes), bytes.len());
+        let hash = xxh3_64(bytes);
+        let len = bytes.len();
         let first = *self.files.entry((log, base)).or_insert((node, hash, len));
         holds(PROPERTY, first.1 == hash, || {
             format!(
@@ -200,6 +205,7 @@ mod tests {
             |look| (look.last, look.applied) = (RaftIndex(8), RaftIndex(8)),
             |look| look.replica = ReplicaId(7),
         ];
+
         for break_it in broken {
             let mut other = look(1);
             break_it(&mut other);

@@ -34,7 +34,8 @@ impl GenerationIsolation {
         let sent = self.sent.get(&read.content);
         holds(PROPERTY, sent.is_some_and(|sent| sent.contains(&log)), || {
             let fate = sent.map_or("never sent".to_owned(), |sent| format!("sent to {sent:?}"));
-            let (first, last) = (read.first, read.last);
+            let first = read.first;
+            let last = read.last;
             format!("log {log} on node {node}, {first}..={last}: this batch was {fate}")
         })
     }

@@ -92,6 +92,7 @@ mod tests {
         let mut checker = HighWatermark::default();
         assert_eq!(checker.answered(NodeId(0), LOG, checker.asked(LOG), Offset(3)), Ok(()));
         checker.told(LOG, Offset(5));
+
         let least = checker.asked(LOG);
         assert_eq!(least, Offset(5));
         assert!(checker.answered(NodeId(1), LOG, least, Offset(4)).is_err(), "offset 4 was acknowledged");

@@ -111,7 +111,8 @@ impl LogStart {
     /// The clock of `node` is ahead by this time, and the cluster may believe it.
     pub(crate) fn clock(&mut self, node: NodeId, ahead_ms: i64) {
         let (lowest, highest) = self.errors_ms.entry(node).or_insert((ahead_ms, ahead_ms));
-        (*lowest, *highest) = (ahead_ms.min(*lowest), ahead_ms.max(*highest));
+        *lowest = ahead_ms.min(*lowest);
+        *highest = ahead_ms.max(*highest);
     }
 
     /// The highest error that any such clock has had.
@@ -156,11 +157,14 @@ impl LogStart {
             let expired = self.expired(id, now).into_iter().map(|(.., start)| start).max();
             let compactable = self.compactable(id, now);
             let log = self.logs.entry(id).or_default();
-            (log.expired, log.compactable) = (log.expired.max(expired.unwrap_or_default()), compactable);
+            log.expired = log.expired.max(expired.unwrap_or_default());
+            log.compactable = compactable;
         }
+
         let unused: Vec<_> = self.uses.keys().copied().filter(|known| self.is_unused(*known, now)).collect();
         let before = self.policies.clone();
         self.policies.change(subject, set, reset);
+
         let limit =
             |policies: &Policies, known: Generation| policies.of(known).limit(Setting::DeleteUnusedMs);
         let policies = &self.policies;
@@ -282,6 +286,7 @@ impl LogStart {
         for (setting, seen, _) in reasons.into_iter().filter(|(.., allowed)| start <= *allowed) {
             self.count(id.generation, setting, seen);
         }
+
         self.logs.entry(id).or_default().expired = start;
         Ok(())
     }
@@ -317,8 +322,8 @@ impl LogStart {
         }
         self.count(generation, Setting::DeleteUnusedMs, Seen::UnusedDeleted);
         holds(PROPERTY, self.is_unused(generation, now), || {
-            let (policy, used) =
-                (self.policies.of(generation), self.uses.get(&generation).and_then(BTreeSet::last));
+            let policy = self.policies.of(generation);
+            let used = self.uses.get(&generation).and_then(BTreeSet::last);
             format!("generation {generation} with {policy:?} is deleted at {now}, and was used at {used:?}")
         })
     }

@@ -168,6 +168,7 @@ impl Oracles {
                     self.exactly_once.stands(log, &read)?;
                     continue;
                 }
+
                 self.monotonic_reads.read(node, log, &read, &self.history)?;
                 self.exactly_once.stands(log, &read)?;
                 self.origin(node, log, &read)?;

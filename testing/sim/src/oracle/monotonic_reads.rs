@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn a_different_batch_at_the_same_offset_is_a_violation() {
-        let (checker, mut history) = (MonotonicReads::default(), History::default());
+        let checker = MonotonicReads::default();
+        let mut history = History::default();
         let read = example(1, 0, 0, 3);
         assert_eq!(checker.read(NodeId(0), LOG, &read, &history), Ok(()));
         history.note(LOG, read);

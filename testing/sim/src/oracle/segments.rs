@@ -52,7 +52,9 @@ pub(crate) fn walk(
     let tag = LogTag::of(cluster, header.log);
     let (end, sealed) = frames_end(&header, cluster, bytes);
     let mut frames = Vec::new();
-    let (mut at, mut chain) = (SEGMENT_HEADER_BYTES, header.chain_start);
+    let mut at = SEGMENT_HEADER_BYTES;
+    let mut chain = header.chain_start;
+
     while at < end {
         let wrong = |why: &dyn std::fmt::Display| format!("frame at byte {at}: {why}");
         let rest = bytes.slice(at..end);
@@ -64,9 +66,11 @@ pub(crate) fn walk(
             .ok_or_else(|| {
                 wrong(&format!("length {}, but only {} bytes are left", frame.frame_len, rest.len()))
             })?;
+
         let prefix = batch_bytes.get(..PREFIX_BYTES).unwrap_or_default();
         let position = Position(u64::try_from(at).unwrap_or(u64::MAX));
         frame.verify(position, prefix, tag).map_err(|fault| wrong(&fault))?;
+
         let stored =
             StoredBatch::parse(batch_bytes.clone(), BatchLimits::CAP).map_err(|fault| wrong(&fault))?;
         let batch = match encryption.decrypt(header.log, stored).map_err(|fault| wrong(&fault))? {
@@ -76,6 +80,7 @@ pub(crate) fn walk(
             }
             batch => Batch::parse(batch.bytes().clone(), BatchLimits::CAP),
         };
+
         let batch = batch.map_err(|fault| wrong(&fault))?;
         let read = read_of(batch.as_ref()).ok_or_else(|| wrong(&"the batch has no offset"))?;
         chain = chain_after(chain, read.first, &[batch_bytes.get(CHAIN_FROM..).unwrap_or_default()]);

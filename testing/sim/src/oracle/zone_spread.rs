@@ -21,6 +21,7 @@ pub(crate) fn check(group: GroupId, voters: &[Option<char>], nodes: &[Option<cha
     let is_possible =
         zones.iter().map(|zone| count(nodes, zone).min(minority)).sum::<usize>() >= needed.max(1);
     let is_spread = zones.iter().all(|zone| count(voters, zone) * 2 < voters.len());
+
     holds("zone spread", is_spread || !is_possible, || {
         format!("group {group} has voters in the zones {voters:?}, the nodes are in {nodes:?}")
     })

@@ -63,7 +63,8 @@ impl Settings {
 
     /// The settings that decide what the channels keep, as an operator writes them.
     pub(crate) fn limits(&self) -> Vec<(Setting, String)> {
-        let (kept, compacts) = (&self.kept, self.tombstones_ms.is_some());
+        let kept = &self.kept;
+        let compacts = self.tombstones_ms.is_some();
         let numbers = [
             (Setting::RetentionRecords, kept.records),
             (Setting::RetentionMs, kept.age_ms),
@@ -74,6 +75,7 @@ impl Settings {
             (Setting::MinCompactionLagMs, kept.uncompacted_ms.filter(|_| compacts)),
             (Setting::DeleteUnusedMs, kept.only_used.then_some(UNUSED_MS_MIN.unsigned_abs())),
         ];
+
         let words = [
             (
                 Setting::CleanupPolicy,
@@ -82,6 +84,7 @@ impl Settings {
             (Setting::DirtyRatio, compacts.then_some(DIRTY_RATIO)),
             (Setting::RetentionFinished, self.queues.removes_finished.then_some("true")),
         ];
+
         let numbers = numbers.into_iter().filter_map(|(setting, value)| Some((setting, value?.to_string())));
         numbers
             .chain(words.into_iter().filter_map(|(setting, value)| Some((setting, value?.to_owned()))))

@@ -32,6 +32,7 @@ impl Settings {
         if !self.seed.is_multiple_of(2) {
             return self;
         }
+
         // These runs lose a group for good, so a later `enable` could never finish.
         let loses_group = matches!(self.focus, Some(Focus::SingleNode | Focus::LostMajority));
         let encryption = EncryptionSettings {

@@ -195,7 +195,8 @@ impl Settings {
             }
             Focus::SecondMachine => self.storm_micros = chance.between(8_000_000, 14_000_000),
             Focus::Installations => {
-                (self.nodes, self.data_groups) = (chance.between(1, 2), chance.between(2, 5));
+                self.nodes = chance.between(1, 2);
+                self.data_groups = chance.between(2, 5);
                 self.operator = vec![OperatorKind::AddNode];
                 self.operator_micros = chance.between(1_000_000, 3_000_000);
             }
@@ -203,7 +204,8 @@ impl Settings {
             Focus::SingleNode | Focus::LostMajority => {
                 self.nodes = if focus == Focus::SingleNode { 1 } else { 3 };
                 self.data_groups = chance.between(2, 3);
-                (self.channels, self.admin_micros) = (3, 0);
+                self.channels = 3;
+                self.admin_micros = 0;
                 self.checkpoint_bytes = chance.between(500, 50_000);
                 self.storm_micros = chance.between(4_000_000, 8_000_000);
             }
@@ -214,8 +216,11 @@ impl Settings {
                 self.network.answer_loss_permille = chance.between(100, 300);
             }
             Focus::LateMessages => {
-                (self.data_groups, self.channels, self.partitions) = (1, 1, 1);
-                (self.readers, self.current_one_in) = (12, 1);
+                self.data_groups = 1;
+                self.channels = 1;
+                self.partitions = 1;
+                self.readers = 12;
+                self.current_one_in = 1;
                 self.network.late_one_in = chance.between(4, 15);
             }
             Focus::DisksInTurn => self.operator = vec![OperatorKind::ReplaceInTurn],
@@ -257,29 +262,42 @@ impl Settings {
         self.fault_micros = chance.between(400_000, 1_500_000);
         self.faults =
             vec![(Transfer, 2), (Pause, 2), (Isolate, 2), (KillProcess, 1), (CutPower, 1), (StopNode, 1)];
+
         if focus == Focus::FullDisks {
             self.faults = vec![(FillDisk, 6), (KillProcess, 1), (CutPower, 1)];
         } else if focus == Focus::Recreation {
-            (self.channels, self.producers, self.in_flight) = (1, 3, 5);
-            (self.admin_micros, self.corrupt_request_one_in) = (chance.between(100_000, 300_000), 10);
+            self.channels = 1;
+            self.producers = 3;
+            self.in_flight = 5;
+            self.admin_micros = chance.between(100_000, 300_000);
+            self.corrupt_request_one_in = 10;
         } else {
-            (self.producers, self.readers, self.pause_micros, self.storm_micros) =
-                (1, 1, 100_000, 20_000_000);
-            (self.partitions, self.expiry_micros) = (3, 3_600_000_000);
+            self.producers = 1;
+            self.readers = 1;
+            self.pause_micros = 100_000;
+            self.storm_micros = 20_000_000;
+            self.partitions = 3;
+            self.expiry_micros = 3_600_000_000;
             self.restart_one_in = chance.between(8, 30);
             self.admin_micros *= 4;
         }
+
         if focus == Focus::CutOff {
-            (self.has_guest, self.faults) = (true, vec![(Transfer, 1)]);
+            self.has_guest = true;
+            self.faults = vec![(Transfer, 1)];
         }
     }
 
     /// Many transactions in a few logs, so that these have more aborts than they list. Other clients do little.
     fn run_transactions(&mut self, chance: &mut Chance) {
         use FaultKind::{CutAllPower, CutLink, CutPower, Isolate, KillProcess, Pause, SlowDisk, Transfer};
-        (self.producers, self.readers) = (1, 1);
-        (self.pause_micros, self.expiry_micros, self.request_micros) = (60_000, 3_600_000_000, 400_000);
-        (self.data_groups, self.channels) = (chance.between(2, 3), chance.between(1, 2));
+        self.producers = 1;
+        self.readers = 1;
+        self.pause_micros = 60_000;
+        self.expiry_micros = 3_600_000_000;
+        self.request_micros = 400_000;
+        self.data_groups = chance.between(2, 3);
+        self.channels = chance.between(1, 2);
         self.admin_micros = if chance.one_in(4) { chance.between(500_000, 2_000_000) } else { 0 };
         self.late_request_one_in = chance.between(30, 300);
         self.network.loss_permille /= 2;
@@ -289,7 +307,9 @@ impl Settings {
         self.fault_micros = chance.between(600_000, 2_500_000);
         self.faults = vec![(Transfer, 2), (Pause, 2), (Isolate, 2), (CutLink, 1), (SlowDisk, 1)];
         self.faults.extend([(KillProcess, 1), (CutPower, 1), (CutAllPower, 1)]);
-        let (abort_one_in, stall_one_in) = (chance.between(2, 3), chance.between(20, 100));
+
+        let abort_one_in = chance.between(2, 3);
+        let stall_one_in = chance.between(20, 100);
         self.transactions = TransactionSettings {
             clients: 4,
             pause_micros: 20_000,
@@ -297,25 +317,38 @@ impl Settings {
             stall_one_in,
             clocks_race: false,
         };
+
         match chance.below(5) {
             0 => self.tombstones_ms = Some(1_000),
             1 => {
                 self.archived_beyond = Some(4096);
-                (self.channels, self.partitions, self.segment_bytes) = (1, 2, 4096);
-                (self.late_request_one_in, self.faults) = (2_000, vec![(Transfer, 1)]);
-                (self.transactions.abort_one_in, self.transactions.stall_one_in) = (2, 200);
+                self.channels = 1;
+                self.partitions = 2;
+                self.segment_bytes = 4096;
+                self.late_request_one_in = 2_000;
+                self.faults = vec![(Transfer, 1)];
+                self.transactions.abort_one_in = 2;
+                self.transactions.stall_one_in = 200;
+
                 // So searches for the outcomes of archived batches fail.
-                (self.store_read_fails_one_in, self.archive_cache_bytes) = (4, 0);
+                self.store_read_fails_one_in = 4;
+                self.archive_cache_bytes = 0;
             }
             2 if chance.one_in(2) => {
-                (self.expiry_micros, self.faults) = (1_500_000, Vec::new());
-                (self.transactions.clocks_race, self.transactions.stall_one_in) = (true, 15);
+                self.expiry_micros = 1_500_000;
+                self.faults = Vec::new();
+                self.transactions.clocks_race = true;
+                self.transactions.stall_one_in = 15;
             }
             // Late offsets matter only within their epoch. Faults, stalls and a rival nearly always end it before they arrive.
             2 => {
-                (self.faults, self.admin_micros, self.late_request_one_in) = (Vec::new(), 0, 100);
-                (self.network.loss_permille, self.network.answer_loss_permille) = (0, 0);
-                (self.transactions.clients, self.transactions.stall_one_in) = (2, 200);
+                self.faults = Vec::new();
+                self.admin_micros = 0;
+                self.late_request_one_in = 100;
+                self.network.loss_permille = 0;
+                self.network.answer_loss_permille = 0;
+                self.transactions.clients = 2;
+                self.transactions.stall_one_in = 200;
             }
             _ => {}
         }
@@ -327,8 +360,12 @@ impl Settings {
         let new_nodes = if chance.one_in(3) { 3 } else { 1 };
         self.backups = BackupSettings { count: 3, pause_micros: 1_000_000, new_nodes, schedule: None };
         self.archived_beyond.get_or_insert((2 * self.segment_bytes).cast_signed());
-        (self.data_groups, self.partitions) = (chance.between(2, 3), self.partitions.max(2));
-        (self.readers, self.pause_micros, self.expiry_micros) = (1, 60_000, 3_600_000_000);
+        self.data_groups = chance.between(2, 3);
+        self.partitions = self.partitions.max(2);
+        self.readers = 1;
+        self.pause_micros = 60_000;
+        self.expiry_micros = 3_600_000_000;
+
         // Only a run without deletions has offsets in its transactions.
         self.admin_micros = if chance.one_in(2) { chance.between(500_000, 2_000_000) } else { 0 };
         self.network.loss_permille /= 2;
@@ -350,14 +387,17 @@ impl Settings {
             vec![(FaultKind::DieInOperation, 2), (FaultKind::CutPower, 1), (FaultKind::Transfer, 1)];
         self.fault_micros = chance.between(1_500_000, 4_000_000);
         self.checkpoint_bytes = chance.between(4_000, 50_000);
-        (self.storm_micros, self.expiry_micros) = (chance.between(10_000_000, 14_000_000), 3_600_000_000);
+        self.storm_micros = chance.between(10_000_000, 14_000_000);
+        self.expiry_micros = 3_600_000_000;
     }
 
     /// Three to six nodes in three zones, also in zones of different sizes. No channel is deleted or has one replica.
     fn spread_over_zones(&mut self, chance: &mut Chance) {
         let layouts = [("abc", 3), ("aabc", 4), ("aabbc", 5), ("aabbc", 5), ("aaabc", 5), ("aabbcc", 6)];
         (self.zones, self.nodes) = chance.pick(&layouts).unwrap_or(("abc", 3));
-        (self.admin_micros, self.pause_micros, self.storm_micros) = (0, 30_000, 16_000_000);
+        self.admin_micros = 0;
+        self.pause_micros = 30_000;
+        self.storm_micros = 16_000_000;
     }
 
     /// A vote or a pause takes about as long as the longest election timeout of fast machines, or longer. Clients are patient.

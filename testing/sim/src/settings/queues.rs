@@ -94,7 +94,8 @@ impl QueueSettings {
         }
         self.removes_finished |= chance.one_in(2);
         for (group, tags) in self.groups.iter_mut().zip(TAGS) {
-            (group.channel, group.tags) = (0, chance.pick(&tags).unwrap_or_default());
+            group.channel = 0;
+            group.tags = chance.pick(&tags).unwrap_or_default();
         }
     }
 }
@@ -202,12 +203,14 @@ impl Settings {
         if !is_focus && !chance.one_in(if self.focus == Some(Focus::Backups) { 2 } else { 5 }) {
             return self;
         }
+
         // The workers must keep up with the producers.
         self.pause_micros = self.pause_micros.max(self.producers * chance.between(15_000, 50_000));
         if !self.transactions.clocks_race {
             // A leader repeats a batch of dead letters for as long as it takes.
             self.expiry_micros = 3_600_000_000;
         }
+
         let has_delays = chance.one_in(2);
         let groups = 0..chance.between(1, 2);
         self.queues = QueueSettings {
@@ -228,8 +231,11 @@ impl Settings {
             // Each take has one record.
             self.pause_micros = self.pause_micros.max(self.producers * 100_000);
         }
+
         if is_focus {
-            (self.focus, self.mixes_releases, self.lingers) = (Some(Focus::Queues), false, false);
+            self.focus = Some(Focus::Queues);
+            self.mixes_releases = false;
+            self.lingers = false;
             self.admin_micros *= 2;
             self.change_leaders(&mut chance);
         }
@@ -239,8 +245,11 @@ impl Settings {
     /// Three nodes whose leaders change often.
     fn change_leaders(&mut self, chance: &mut Chance) {
         use FaultKind::{CutAllPower, CutLink, CutPower, Isolate, KillProcess, Pause, StopNode, Transfer};
-        (self.nodes, self.data_groups, self.operator_micros) = (3, chance.between(2, 3), 0);
-        (self.operator, self.entry_damage_micros) = (Vec::new(), 0);
+        self.nodes = 3;
+        self.data_groups = chance.between(2, 3);
+        self.operator_micros = 0;
+        self.operator = Vec::new();
+        self.entry_damage_micros = 0;
         self.faults = vec![(Transfer, 4), (Pause, 2), (Isolate, 2), (CutLink, 2), (KillProcess, 2)];
         self.faults.extend([(CutPower, 1), (StopNode, 1), (CutAllPower, 1)]);
         self.fault_micros = chance.between(600_000, 2_000_000);

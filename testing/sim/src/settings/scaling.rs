@@ -60,6 +60,7 @@ impl Settings {
         if chance.one_in(2) {
             return self;
         }
+
         // The other kinds of trouble count on their numbers of nodes and replicas.
         let of_any_size = [
             Backups,
@@ -72,27 +73,34 @@ impl Settings {
             Snapshots,
             Transactions,
         ];
+
         let mut kinds = vec![Split, Drain, Pause, LimitCopies];
         if self.focus.is_none_or(|focus| of_any_size.contains(&focus)) {
             kinds.extend([Grow, Grow, Replicas]);
         }
+
         kinds.retain(|_| chance.one_in(2));
         kinds.extend([Split, Split]);
         if self.focus.is_none() && self.nodes > 3 && chance.one_in(3) {
             kinds.extend([Outage; 3]);
-            (self.storm_micros, self.pause_micros) = (20_000_000, self.pause_micros.max(20_000));
+            self.storm_micros = 20_000_000;
+            self.pause_micros = self.pause_micros.max(20_000);
         }
+
         let mut pace = BalancePace {
             interval: Duration::from_millis(chance.between(200, 600)),
             settle: Duration::from_millis(chance.between(300, 1_500)),
             window: Duration::from_secs(2),
             ..BalancePace::default()
         };
+
         if chance.one_in(2) {
-            (pace.bytes_per_second_min, pace.bytes_min) = (2 << 10, 8 << 10);
+            pace.bytes_per_second_min = 2 << 10;
+            pace.bytes_min = 8 << 10;
         }
-        let (change_micros, disturb_one_in) =
-            (chance.between(400_000, 2_000_000), chance.sometimes(2, 3..=12));
+
+        let change_micros = chance.between(400_000, 2_000_000);
+        let disturb_one_in = chance.sometimes(2, 3..=12);
         Self { scaling: ScalingSettings { pace, kinds, change_micros, disturb_one_in }, ..self }
     }
 }

@@ -32,12 +32,14 @@ impl Cluster {
             })
         })
         .await;
+
         let new = protocol::NewChannel {
             name: "payroll".to_owned(),
             partitions: 1,
             replicas: Some(1),
             segment_bytes: None,
         };
+
         self.administrator(0).channels().create_channel(new).await.unwrap();
         let catalogue = self.node(0).catalogue();
         let channel = catalogue.channel("payroll").unwrap();
@@ -45,6 +47,7 @@ impl Cluster {
         for value in 0..3 {
             self.append(group, log, value).await;
         }
+
         let holder = (0..NODES).find(|number| self.node(*number).reader(log).is_some()).unwrap();
         (log, holder)
     }
@@ -56,6 +59,7 @@ impl Cluster {
         let reader = node.reader(log).unwrap();
         let mut texts = BTreeSet::new();
         let mut next = Offset::ZERO;
+
         while next < reader.end() {
             for batch in reader.read(next, 1 << 20).unwrap().batches {
                 for record in Records::of(AnyBatch::parse(batch, BatchLimits::CAP).unwrap()).unwrap() {
@@ -90,11 +94,13 @@ fn a_change_gets_its_record_although_its_node_dies_at_once() {
                     is_open && node.status(GroupId::META).is_some_and(|status| status.serves)
                 })
             };
+
             cluster.wait("a leader with an audit log", |cluster| leader(cluster).is_some()).await;
             let leader = leader(cluster).unwrap();
             cluster.administrator(leader).cluster().add_zone(format!("zone-{round}")).await.unwrap();
             expected.insert(format!("added zone `zone-{round}`"));
             cluster.kill(leader);
+
             let survivor = (leader + 1) % NODES;
             cluster.wait("the record", |cluster| cluster.audited_changes(survivor) == expected).await;
             cluster.start(leader).await;
@@ -120,10 +126,12 @@ fn a_trim_is_confirmed_only_with_its_record_also_when_it_is_repeated() {
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         cluster.pause(Duration::from_secs(10)).await;
         for _ in 0..3 {
             assert_eq!(trim(cluster).await, Ok(Offset(2)));
         }
+
         cluster.pause(Duration::from_secs(5)).await;
         let of_log = "the offsets before 2 in partition 0 of channel `payroll`";
         assert!(cluster.audited_changes(holder).iter().any(|text| text.contains(of_log)));
@@ -145,6 +153,7 @@ fn the_verdict_says_that_the_audit_log_cannot_be_created() {
             replicas: None,
             segment_bytes: 1 << 20,
         };
+
         cluster.done(GroupId::META, Command::Meta(MetaCommand::create(vec![taken])), |_| true).await;
         (0..3).for_each(|number| cluster.broker(number).start_audit_log(true));
         cluster.pause(Duration::from_secs(130)).await;

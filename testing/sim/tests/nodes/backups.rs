@@ -49,7 +49,8 @@ impl protocol::Cluster for Link {
             if let Some(producer) = self.committing.filter(|_| is_copy)
                 && self.has_copied_positions.fetch_xor(true, Ordering::Relaxed)
             {
-                let (session, executor): (_, &dyn Executor) = (TransactionSession::default(), &self.process);
+                let session = TransactionSession::default();
+                let executor: &dyn Executor = &self.process;
                 let commit = self.broker.transactions().end(
                     &session,
                     ID,
@@ -74,13 +75,15 @@ async fn open_transaction(broker: &Arc<Broker>) -> ProducerEpoch {
     let producer = broker.transactions().init(ID, 60_000, None).await.unwrap();
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
     assert_eq!(batch.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
+
     let stamp = ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence: 0 };
     let records = batch.build(Some(stamp)).unwrap().in_transaction().into_bytes();
     let batches = vec![PartitionBatch::new(ChannelRef::Name("orders"), 0, records)];
-    let (pipeline, transaction) =
-        (broker.records().pipeline(), InTransaction { id: ID, protocol: Protocol::New });
+    let pipeline = broker.records().pipeline();
+    let transaction = InTransaction { id: ID, protocol: Protocol::New };
     let produced = pipeline.produce(Some(transaction), batches, TIMEOUT).await;
     assert_eq!(produced.await.remove(0).result.unwrap().unwrap().base_offset, WRITTEN);
+
     let partitions = vec![TxnOffsetCommitRequestPartition { committed_offset: 3, ..Default::default() }];
     let request = TxnOffsetCommitRequest {
         transactional_id: ID.to_owned(),
@@ -90,6 +93,7 @@ async fn open_transaction(broker: &Arc<Broker>) -> ProducerEpoch {
         topics: vec![TxnOffsetCommitRequestTopic { name: "orders".to_owned(), partitions }],
         ..Default::default()
     };
+
     let staged =
         broker.consumer_groups().stage_offsets(&TransactionSession::default(), request, Protocol::New).await;
     assert_eq!(staged.topics[0].partitions[0].error_code, ErrorCode::NONE);
@@ -98,12 +102,15 @@ async fn open_transaction(broker: &Arc<Broker>) -> ProducerEpoch {
 
 /// Takes a backup while a transaction is open, and restores it. If it `commits`, its producer asks for that during the barrier.
 fn restored_transaction(commits: bool, defect: Option<Defect>) -> Visible {
-    let (mut cluster, store) =
-        (Cluster::new(1).with_ordered_messages(), Arc::new(Store::new(Chance::new(1))));
+    let mut cluster = Cluster::new(1).with_ordered_messages();
+    let store = Arc::new(Store::new(Chance::new(1)));
     store.calm_down();
-    (cluster.settings.archived_beyond, cluster.settings.backups.new_nodes) = (Some(0), 1);
+    cluster.settings.archived_beyond = Some(0);
+    cluster.settings.backups.new_nodes = 1;
     cluster.store = Some(Arc::clone(&store));
-    let (settings, mut taken) = (cluster.settings.clone(), None);
+
+    let settings = cluster.settings.clone();
+    let mut taken = None;
     play(defect);
     cluster.play(async |cluster| {
         let (group, _) = cluster.begin().await;
@@ -113,7 +120,9 @@ fn restored_transaction(commits: bool, defect: Option<Defect>) -> Visible {
             })
             .await;
         cluster.settle(group).await;
-        let (broker, process) = (cluster.broker(1), cluster.test.clone());
+
+        let broker = cluster.broker(1);
+        let process = cluster.test.clone();
         let committing = Some(open_transaction(&broker).await).filter(|_| commits);
         let link = Link {
             broker,
@@ -121,11 +130,14 @@ fn restored_transaction(commits: bool, defect: Option<Defect>) -> Visible {
             committing,
             has_copied_positions: AtomicBool::new(false),
         };
+
         let client = AdminClient::new(Arc::new(link), Arc::new(process.clone()), Arc::new(process));
-        let (name, channels) = ("nightly".to_owned(), Vec::new());
+        let name = "nightly".to_owned();
+        let channels = Vec::new();
         let options = Options { name, channels, keep: None, reads_back: true, timeout: TIMEOUT, seed: 1 };
         taken = Some(backup::take(&client, options, &()).await.unwrap());
     });
+
     let logs = restore(Archive::new(store, taken.unwrap().cluster), "nightly", &settings).unwrap().logs;
     play(None);
     let log = logs.values().next().unwrap();

@@ -37,7 +37,8 @@ impl Cluster {
 
     fn archiving() -> Self {
         let mut cluster = Self::new(1);
-        (cluster.settings.checkpoint_bytes, cluster.settings.archived_beyond) = (500, Some(0));
+        cluster.settings.checkpoint_bytes = 500;
+        cluster.settings.archived_beyond = Some(0);
         cluster.store = Some(Arc::new(Store::new(Chance::new(1))));
         cluster
     }
@@ -69,12 +70,14 @@ impl Cluster {
         assert_eq!(commit(&first, 1, "old topic").await, ErrorCode::NONE);
         self.cut(0, 2);
         first.channels().delete_channel("orders", None).await.unwrap();
+
         let new = protocol::NewChannel {
             name: "orders".to_owned(),
             partitions: 1,
             replicas: None,
             segment_bytes: None,
         };
+
         first.channels().create_channel(new).await.unwrap();
         assert_eq!(commit(&first, 3, "earlier").await, ErrorCode::NONE);
         first.cluster().transfer_leader(group, NodeId(2)).await.unwrap();
@@ -142,7 +145,8 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
     let mut cluster = Cluster::new(1);
     cluster.settings.checkpoint_bytes = 500;
     cluster.play(async |cluster| {
-        let (group, broker) = (cluster.begin_settled().await, cluster.broker(1));
+        let group = cluster.begin_settled().await;
+        let broker = cluster.broker(1);
         let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         let continues = cluster.now() + Duration::from_micros(PAUSE_MICROS);
         cluster.processes.pause(cluster.nodes[1].running.as_ref().unwrap().process.number, PAUSE_MICROS);
@@ -154,6 +158,7 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
         for value in 3..200 {
             cluster.append(group, log, value).await;
         }
+
         cluster.pause(continues - cluster.now() - Duration::from_millis(10)).await;
         let offset = Offset(199);
         let request = FetchRequest {
@@ -165,6 +170,7 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
             any_replica: false,
             isolation: Isolation::Uncommitted,
         };
+
         let fetched = broker.records().fetch(&request, &mut Unlimited).await;
         assert!(matches!(fetched, Ok(_) | Err(BrokerError::Propose(_))), "{fetched:?}");
         assert_eq!(cluster.node(1).reader(log).unwrap().end(), Offset(200), "it has waited for the snapshot");
@@ -179,7 +185,8 @@ fn a_search_by_time_finds_a_record_that_a_snapshot_moves_to_the_archive() {
     // Some operations of the simulated store fail, and their searches with them. So many can ask the archive at once.
     const SEARCHES: usize = 16;
     Cluster::archiving().play(async |cluster| {
-        let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        let (group, log) = cluster.begin_with_archived_records().await;
+        let broker = cluster.broker(2);
         let start = |cluster: &Cluster, number| cluster.node(number).reader(log).map(|reader| reader.start());
         let append = Command::Append { log, append_time: TimestampMs(1), batch: batch_at(TIME, 3) };
         cluster.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
@@ -194,6 +201,7 @@ fn a_search_by_time_finds_a_record_that_a_snapshot_moves_to_the_archive() {
         for search in &mut searches {
             assert!(search.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
+
         cluster
             .wait("the record leaves the other nodes", |cluster| start(cluster, 1) == Some(Offset(4)))
             .await;
@@ -241,6 +249,7 @@ fn a_coordinator_with_an_old_catalogue_loses_no_deletion_of_an_offset() {
         if matches!(result, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS | ErrorCode::NOT_COORDINATOR)) {
             result = delete_offset(&coordinator).await;
         }
+
         assert_eq!(result, Ok(ErrorCode::NONE));
         let all = OffsetFetchRequestGroup { group_id: "billing".to_owned(), ..Default::default() };
         let found = coordinator.consumer_groups().fetch_offsets(all).await;
@@ -309,8 +318,8 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
     Cluster::new(1).play(async |cluster| {
         cluster.begin_settled().await;
         let broker = cluster.broker(1);
-        let (log, offset) =
-            (broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap(), Offset(0));
+        let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let offset = Offset(0);
         let request = FetchRequest {
             log,
             offset,
@@ -320,6 +329,7 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
             any_replica: false,
             isolation: Isolation::Uncommitted,
         };
+
         let mut budget = Trimming { broker: Arc::clone(&broker), log, has_refused: false };
         let fetched = broker.records().fetch(&request, &mut budget).await;
         assert_eq!(
@@ -334,7 +344,8 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
 #[test]
 fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
     Cluster::archiving().play(async |cluster| {
-        let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        let (group, log) = cluster.begin_with_archived_records().await;
+        let broker = cluster.broker(2);
         cluster.cut(0, 2);
         cluster.cut(1, 2);
         let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(3) } };
@@ -350,6 +361,7 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
             any_replica: true,
             isolation: Isolation::Uncommitted,
         };
+
         // Some operations of the simulated store fail, and their fetches with them.
         for _ in 0..8 {
             let error = broker.records().fetch(&request, &mut Unlimited).await.unwrap_err();
@@ -363,13 +375,17 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
 #[test]
 fn a_silent_store_does_not_delay_the_new_records_of_a_fetch() {
     Cluster::archiving().play(async |cluster| {
-        let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        let (group, log) = cluster.begin_with_archived_records().await;
+        let broker = cluster.broker(2);
         cluster.store.as_ref().unwrap().fall_silent();
+
         let isolation = Isolation::Uncommitted;
         let from =
             |offset| LogFetch { log, offset: Offset(offset), bytes_max: 1_000, any_replica: true, isolation };
         let limits = FetchLimits { bytes_min: 1, bytes_max: 1_000, wait: Duration::from_millis(100) };
-        let (old_and_new, begun, mut budget) = ([from(0), from(3)], cluster.now(), Unlimited);
+        let old_and_new = [from(0), from(3)];
+        let begun = cluster.now();
+        let mut budget = Unlimited;
         let later = async {
             cluster.pause(Duration::from_millis(20)).await;
             cluster.append(group, log, 3).await;
@@ -393,7 +409,8 @@ const SOON: FetchLimits = FetchLimits { bytes_min: 1, bytes_max: 4 << 20, wait: 
 #[test]
 fn a_consumer_at_the_end_of_a_log_needs_no_thread_for_its_reads() {
     Cluster::new(1).play(async |cluster| {
-        let (group, broker) = (cluster.begin_settled().await, cluster.broker(1));
+        let group = cluster.begin_settled().await;
+        let broker = cluster.broker(1);
         let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         let fetch = async |offsets: &[u64]| {
             let logs: Vec<_> =
@@ -401,6 +418,7 @@ fn a_consumer_at_the_end_of_a_log_needs_no_thread_for_its_reads() {
             let found = broker.records().fetch_many(&logs, SOON, &mut Unlimited).await;
             found.into_iter().map(|found| found.unwrap().batches.len()).collect::<Vec<_>>()
         };
+
         assert_eq!(fetch(&[0]).await, [3]);
         cluster.append(group, log, 3).await;
         let at_once = pin!(fetch(&[3])).poll(&mut Context::from_waker(Waker::noop()));
@@ -416,9 +434,11 @@ fn a_consumer_at_the_end_of_a_log_needs_no_thread_for_its_reads() {
 #[test]
 fn the_cache_of_the_archive_answers_while_a_silent_store_keeps_all_turns() {
     Cluster::archiving().play(async |cluster| {
-        let ((_, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        let (_, log) = cluster.begin_with_archived_records().await;
+        let broker = cluster.broker(2);
         let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
         let read = async || broker.records().fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0);
+
         // Some operations of the simulated store fail.
         while read().await.is_err() {}
         cluster.store.as_ref().unwrap().fall_silent();
@@ -449,9 +469,12 @@ impl ResponseBudget for Held {
 #[test]
 fn a_fetch_that_waits_for_a_silent_store_holds_no_memory() {
     Cluster::archiving().play(async |cluster| {
-        let ((_, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        let (_, log) = cluster.begin_with_archived_records().await;
+        let broker = cluster.broker(2);
         cluster.store.as_ref().unwrap().fall_silent();
-        let (oldest, mut budget) = ([from(log, Offset(0), Isolation::Uncommitted)], Held::default());
+
+        let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
+        let mut budget = Held::default();
         let held = Arc::clone(&budget.0);
         let meanwhile = async {
             cluster.pause(Duration::from_secs(1)).await;
@@ -467,7 +490,8 @@ fn a_fetch_that_waits_for_a_silent_store_holds_no_memory() {
 
 /// Commits a transaction with three records of 700 KiB, and aborts more small ones than a log lists.
 async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
-    let (session, pipeline) = (TransactionSession::default(), leader.records().pipeline());
+    let session = TransactionSession::default();
+    let pipeline = leader.records().pipeline();
     let mut producer = coordinator.transactions().init("shop", 60_000, None).await.unwrap();
     let aborts = std::iter::repeat_n((1, 1, TransactionEnd::Aborted), ABORTS_LISTED + 1);
     for (count, bytes, end) in [(3, 700 << 10, TransactionEnd::Committed)].into_iter().chain(aborts) {
@@ -508,6 +532,7 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
             .await;
         commit_and_abort(&broker, cluster.broker(1)).await;
         cluster.leave_to_archive(log).await;
+
         // The cache gets the first large batch. Its commit is in a later segment.
         let [uncommitted, committed] = [Isolation::Uncommitted, Isolation::Committed]
             .map(|isolation| [from(log, Offset(3), isolation); 2]);
@@ -530,7 +555,8 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
         assert!(held == 0 && took > Duration::from_secs(1), "{held} bytes in a search of {took:?}");
 
         // A part with proven batches is served at once, however large the response is.
-        let (begun, mixed) = (cluster.now(), [committed[0], uncommitted[0]]);
+        let begun = cluster.now();
+        let mixed = [committed[0], uncommitted[0]];
         let fetched = broker.records().fetch_many(&mixed, SOON, &mut Unlimited).await;
         let counts: Vec<_> = fetched.into_iter().map(|found| found.unwrap().batches.len()).collect();
         assert_eq!(counts, [0, 1]);
@@ -541,6 +567,7 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
             let fetched = broker.records().fetch_many(&committed, SOON, &mut Unlimited).await;
             fetched.iter().all(|found| found.as_ref().is_ok_and(|found| found.next_offset == Offset(4)))
         };
+
         for _ in 0..8 {
             if is_served().await {
                 return;
@@ -557,15 +584,18 @@ fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
     let mut cluster = Cluster::archiving();
     cluster.settings.drill_micros = 86_400_000_000;
     cluster.play(async |cluster| {
-        let ((_, log), leader) = (cluster.begin_with_archived_records().await, cluster.broker(1));
+        let (_, log) = cluster.begin_with_archived_records().await;
+        let leader = cluster.broker(1);
         cluster
             .wait("the leader has no record", |all| all.node(1).reader(log).unwrap().start() == Offset(3))
             .await;
+
         let store = cluster.store.as_ref().unwrap();
         store.calm_down();
         for object in store.list("").await.unwrap().iter().filter(|object| object.name.contains("/pieces/")) {
             store.delete(&object.name).await.unwrap();
         }
+
         let has_failed_drill = async || {
             leader
                 .monitoring()
@@ -586,6 +616,7 @@ fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
             .remove(0)
             .unwrap_err()
             .to_string();
+
         assert!(error.starts_with("E1603"), "no other replica could help: {error}");
         cluster.pause(Duration::from_secs(10)).await;
         assert!(has_failed_drill().await);
@@ -600,13 +631,16 @@ fn a_follower_forwards_a_corrupt_batch_only_once() {
         cluster.begin_settled().await;
         let pipeline = cluster.broker(2).records().pipeline();
         pipeline.client_cannot_retry();
+
         let is_forwarded = async |records: Bytes| {
             let channel = ChannelRef::Name("orders");
             let sent = PartitionBatch::new(channel, 0, records.clone());
             let mut produced = pipeline.produce(None, vec![sent], TIMEOUT).await.await.remove(0);
             pipeline.forward(&mut produced, records).await
         };
-        let (mut corrupt, begun) = (batch(3).to_vec(), cluster.now());
+
+        let mut corrupt = batch(3).to_vec();
+        let begun = cluster.now();
         *corrupt.last_mut().unwrap() ^= 1;
 
         assert!(!is_forwarded(corrupt.into()).await);
@@ -623,6 +657,7 @@ fn a_node_catches_up_before_its_metadata_lacks_a_channel() {
         cluster.begin_settled().await;
         let process = cluster.nodes[2].running.as_ref().unwrap().process.number;
         cluster.processes.hang(process, "apply", 500_000);
+
         let new = NewChannel {
             name: "invoices".to_owned(),
             uuid: ChannelUuid(2),
@@ -650,9 +685,10 @@ fn any_node_searches_the_archive_and_one_that_is_cut_off_does_not_report_an_empt
             search.position = Some(page.position.clone());
             page
         };
+
         for (backward, expected) in [(false, [0, 1, 2]), (true, [2, 1, 0])] {
-            let (mut search, mut found) =
-                (Search { backward, count: 1, ..Search::of(log.generation) }, Vec::new());
+            let mut search = Search { backward, count: 1, ..Search::of(log.generation) };
+            let mut found = Vec::new();
             // Some operations of the simulated store fail, and their steps find nothing.
             for round in 0..30 {
                 let page = step(cluster.broker(round % 3), &mut search).await;
@@ -661,10 +697,12 @@ fn any_node_searches_the_archive_and_one_that_is_cut_off_does_not_report_an_empt
             }
             assert_eq!(found, expected);
         }
+
         cluster.cut(0, 2);
         cluster.cut(1, 2);
         let page = step(cluster.broker(2), &mut Search::of(log.generation)).await;
         assert!(page.unavailable.is_some_and(|missing| missing.partitions.contains(&log.partition)));
+
         // Regression: a node trusted its old catalogue, and so denied the records of a new partition.
         let added = Search { partition: Some(Partition(99)), ..Search::of(log.generation) };
         let answer = cluster.broker(2).records().answer_search(SearchRequest::Step(Box::new(added))).await;
@@ -683,6 +721,7 @@ fn a_leader_without_a_majority_does_not_call_a_continued_search_complete() {
         let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         let mut search =
             Search { partition: Some(log.partition), follows: true, ..Search::of(log.generation) };
+
         for has_majority in [true, false] {
             let answer = broker.records().answer_search(SearchRequest::Step(Box::new(search.clone()))).await;
             let Ok(SearchAnswer::Page(page)) = answer else { panic!("{answer:?}") };

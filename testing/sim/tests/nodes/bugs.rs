@@ -43,10 +43,12 @@ impl Cluster {
         for number in 0..NODES {
             self.start(number).await;
         }
+
         let (group, log) = self.create_channel().await;
         for value in 0..3 {
             self.append(group, log, value).await;
         }
+
         let cursor = Command::Log {
             log,
             command: LogCommand::SetCursor { name: CURSOR.to_owned(), offset: Offset(1) },
@@ -72,24 +74,28 @@ async fn every_node_has_the_bug(cluster: &mut Cluster) {
     play(Some(Defect::PanicInApply));
     let halted = |cluster: &Cluster| (0..NODES).filter(|number| cluster.has_halted(*number, group)).count();
     let deadline = cluster.now() + TIMEOUT;
+
     // The third replica may never learn that the entry is committed.
     while halted(cluster) < 2 {
         assert!(cluster.now() < deadline, "the bug halts no majority");
         cluster.submit(group, delete(log)).await;
         cluster.pause(Duration::from_millis(10)).await;
     }
+
     // Long enough for the one restart of each replica, and for requests to replace it.
     cluster.pause(Duration::from_secs(30)).await;
     // A restarted replica applies the entry only if it knows that the entry is committed. If the other two
     // have halted by then, it waits for them.
     let halted = halted(cluster);
     assert!(halted >= 2, "the group works with the bug: {halted} replicas are halted");
+
     cluster.kill(0);
     cluster.start(0).await;
     let replicas = |cluster: &Cluster| -> Vec<ReplicaId> {
         (0..NODES).map(|number| cluster.node(number).status(group).unwrap().replica).collect()
     };
     assert_eq!(replicas(cluster), [1, 2, 3].map(ReplicaId), "no replica is given up");
+
     let mint = Command::Meta(MetaCommand::MintProducer);
     cluster.done(GroupId::META, mint, |outcome| matches!(outcome, Outcome::ProducerMinted(_))).await;
 
@@ -108,12 +114,14 @@ async fn one_node_has_the_bug(cluster: &mut Cluster) {
     play_on(Defect::PanicInApply, NodeId(1));
     cluster.done(group, delete(log), |outcome| *outcome == Outcome::CursorDeleted).await;
     cluster.wait("the replica has halted", |cluster| cluster.has_halted(1, group)).await;
+
     let node = cluster.node(1);
     let Readiness { ready, halted, .. } = node.readiness().await;
     assert!(
         !ready && halted.iter().any(|(halted, why)| *halted == group && why.contains("E1272")),
         "{halted:?}"
     );
+
     cluster.append(group, log, 3).await;
     cluster
         .wait("a new replica has taken its place", |cluster| {

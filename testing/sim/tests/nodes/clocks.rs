@@ -26,6 +26,7 @@ impl Cluster {
         for number in 0..NODES {
             self.start(number).await;
         }
+
         let (group, log) = self.create_channel().await;
         self.set_limit(log, setting, value).await;
         self.settle(group).await;
@@ -110,6 +111,7 @@ fn a_segment_ends_by_age_although_the_time_of_its_log_is_ahead() {
         let append_time = TimestampMs(cluster.processes.wall().get() + 30 * DAY_MS);
         let append = Command::Append { log, append_time, batch: batch(1) };
         cluster.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
+
         let is_active = |cluster: &Cluster| {
             tidelog_engine::log::OldSegments::default()
                 .active(&cluster.node(1).reader(log).unwrap())
@@ -132,6 +134,7 @@ fn a_jump_of_all_clocks_pauses_removal_by_age_until_an_operator_confirms_the_tim
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         cluster.settle(group).await;
         cluster.verdict(0, &[FindingKind::TimeInDoubt]).await;
         assert!(cluster.has_first_record(log));
@@ -160,6 +163,7 @@ fn a_node_that_has_missed_a_confirmation_does_not_bring_the_doubt_back() {
         cluster.set_clocks([8; 3]);
         cluster.pause(SOME_PASSES).await;
         cluster.kill(2);
+
         let time = TimestampMs(cluster.processes.wall().get() + 8 * DAY_MS);
         cluster.broker(0).monitoring().confirm_time(time).await.unwrap();
         (0..NODES).for_each(|number| cluster.kill(number));

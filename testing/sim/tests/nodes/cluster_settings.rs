@@ -71,6 +71,7 @@ fn the_archive_moves_only_to_a_store_that_has_the_old_records() {
         for offset in [0, 3] {
             cluster.node(2).archive_reader().unwrap().read(log, Offset(offset), 1).await.unwrap();
         }
+
         let reverted = cluster.broker(1).ask(typed::revert_cluster_config()).await.unwrap_err().message;
         assert!(reverted.starts_with("E2802") && reverted.contains("0..4"), "{reverted}");
 
@@ -116,6 +117,7 @@ fn a_node_without_the_archive_is_a_finding_until_the_upgrade_gives_it_one() {
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         cluster.create_channel().await;
         cluster.pause(Duration::from_secs(3)).await;
         let health = cluster.broker(0).ask(typed::health()).await.unwrap();
@@ -134,7 +136,8 @@ fn a_node_without_the_archive_is_a_finding_until_the_upgrade_gives_it_one() {
 #[test]
 fn unset_brings_back_no_value_of_a_removed_node() {
     Cluster::with_cluster_settings().play(async |cluster| {
-        (cluster.nodes[0].lacks_archive, cluster.nodes[1].lacks_archive) = (true, true);
+        cluster.nodes[0].lacks_archive = true;
+        cluster.nodes[1].lacks_archive = true;
         let (group, _) = cluster.begin().await;
         cluster.wait("all nodes archive", |cluster| cluster.archives_to(STORE)).await;
         cluster.settle(group).await;
@@ -142,7 +145,9 @@ fn unset_brings_back_no_value_of_a_removed_node() {
 
         cluster.kill(2);
         let node = &mut cluster.nodes[2];
-        (node.disk, node.start, node.lacks_archive) = (SimDisk::new(2), Start::Join, true);
+        node.disk = SimDisk::new(2);
+        node.start = Start::Join;
+        node.lacks_archive = true;
         cluster.start(2).await;
         cluster.wait("the new node has joined", |cluster| cluster.archives_to(SECOND)).await;
         cluster.settle(group).await;

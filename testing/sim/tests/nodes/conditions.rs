@@ -125,6 +125,7 @@ fn only_one_of_two_leaders_stores_a_batch_for_one_end() {
         let [early, late] = [1, 2].map(|producer| expecting(3, stamp(producer, 0)));
         cluster.cut(0, 1);
         cluster.cut(1, 2);
+
         let at_old_leader = propose(cluster, 1, log, EndsAt(Offset(3)), &early).await;
         let is_replaced = |cluster: &Cluster| cluster.node(0).leader(group).is_some_and(|to| to != NodeId(1));
         cluster.wait("another node leads", is_replaced).await;
@@ -227,6 +228,7 @@ fn a_producer_that_the_log_has_forgotten_keeps_its_condition() {
         enable_headers(cluster).await;
         let pipeline = cluster.broker(1).records().pipeline();
         assert_eq!(produce(&pipeline, None, expecting(3, stamp(1, 0))).await, Ok(3));
+
         let command = LogCommand::ExpireProducers { before: TimestampMs(i64::MAX) };
         cluster
             .done(group, Command::Log { log, command }, |outcome| *outcome == Outcome::ProducersExpired)

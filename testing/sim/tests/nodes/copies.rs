@@ -24,7 +24,8 @@ impl Cluster {
 
     /// Node 2 begins to fetch a snapshot, at the lowest limit.
     async fn begin_limited_copy(&mut self) -> (GroupId, LogId) {
-        (self.settings.archived_beyond, self.settings.checkpoint_bytes) = (None, 32 * KIB);
+        self.settings.archived_beyond = None;
+        self.settings.checkpoint_bytes = 32 * KIB;
         let (group, log) = self.begin().await;
         self.set_bandwidth(Some(64 * KIB)).await;
         self.settle(group).await;
@@ -32,6 +33,7 @@ impl Cluster {
         for _ in 0..MISSED {
             self.append_two_kib(group, log).await;
         }
+
         self.start(2).await;
         self.wait("the copy begins", |cluster| cluster.copied_kib() > 16).await;
         (group, log)
@@ -54,6 +56,7 @@ fn a_running_copy_follows_each_new_limit() {
             let copied = cluster.copied_kib() - before;
             assert!(copied.abs_diff(2 * kib) <= 20, "{copied} KiB in 2 s at {kib} KiB/s");
         }
+
         cluster.set_bandwidth(None).await;
         let lifted = cluster.now();
         cluster.wait_for_records(log, MISSED).await;
@@ -70,13 +73,17 @@ fn a_copy_ends_although_its_group_writes_more_than_the_limit() {
             let (group, log) = cluster.begin_limited_copy().await;
             let applied = |number| cluster.node(number).status(group).unwrap().applied.get();
             let installed = || cluster.node(2).metrics().snapshots_installed.get();
-            let (begun, before, mut written_kib) = (cluster.now(), installed(), 0);
+            let begun = cluster.now();
+            let before = installed();
+            let mut written_kib = 0;
+
             while applied(2) + 2 < applied(1) {
                 assert!(cluster.now() < begun + TIMEOUT, "no end after {} snapshots", installed());
                 cluster.append_two_kib(group, log).await;
                 written_kib += 2;
                 cluster.pause(Duration::from_millis(10)).await;
             }
+
             let seconds = (cluster.now() - begun).as_secs();
             assert!(seconds > 3 && written_kib / seconds > 90, "{written_kib} KiB in {seconds} s");
             assert_eq!(installed() - before > 1, little_memory, "{} snapshots", installed());

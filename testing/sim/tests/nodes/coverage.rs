@@ -58,6 +58,7 @@ fn a_partition_whose_leader_has_no_archive_is_not_verified() {
         let restored = cluster.restore_as("copy", None).await;
         assert!(restored.check().is_err(), "{restored:?}");
         assert!(restored.missing[0].contains("any records from 3 on: no node was archiving"), "{restored:?}");
+
         let copy = &restored.partitions[0];
         assert_eq!((copy.offsets[1], copy.covered.offset), (Offset(3), Offset(3)));
         assert!(copy.covered.time_ms <= written, "{restored:?}");
@@ -71,6 +72,7 @@ fn a_partition_whose_leader_has_no_archive_is_not_verified() {
             cluster.start(number).await;
             cluster.settle(group).await;
         }
+
         cluster.pause(Duration::from_secs(25)).await;
         assert!(!cluster.restore_as("again", None).await.complete);
 
@@ -100,6 +102,7 @@ fn an_idle_partition_stays_covered_and_an_outage_of_all_nodes_raises_no_alarm() 
         cluster.start(1).await;
         cluster.start(2).await;
         cluster.settle(group).await;
+
         for name in ["a", "b", "c"] {
             let restored = cluster.restore_as(name, None).await;
             assert!(restored.complete, "{restored:?}");
@@ -115,10 +118,12 @@ fn a_report_proves_that_a_lost_checkpoint_has_existed() {
         cluster.back_up_as("first").await;
         cluster.append(group, log, 3).await;
         cluster.pause(LONG).await;
+
         let store = cluster.store.clone().unwrap();
         for name in store.names().iter().filter(|name| name.contains(&format!("/groups/{group}/"))) {
             store.delete(name).await.unwrap();
         }
+
         let restored = cluster.restore_as("copy", None).await;
         assert!(restored.missing[0].contains("has lost the newest checkpoint"), "{restored:?}");
     });
@@ -135,6 +140,7 @@ fn an_archive_that_ends_long_before_the_loss_of_its_cluster_is_not_verified() {
         for name in store.names() {
             store.second.put(&name, store.get(&name, u64::MAX).await.unwrap()).await.unwrap();
         }
+
         store.fall_silent();
         let outage = cluster.node(0).cluster_time();
         cluster.append(group, log, 3).await;
@@ -174,6 +180,7 @@ fn a_recent_report_about_one_group_does_not_cover_another() {
         for name in store.names() {
             store.second.put(&name, store.get(&name, u64::MAX).await.unwrap()).await.unwrap();
         }
+
         store.fall_silent();
         cluster.append(group, log, 3).await;
         cluster.pause(2 * LONG).await;
@@ -199,6 +206,7 @@ fn an_archive_that_ends_before_its_first_report_is_not_verified() {
         for name in store.names().iter().filter(|name| !name.contains("coverage")) {
             store.second.put(name, store.get(name, u64::MAX).await.unwrap()).await.unwrap();
         }
+
         cluster.append(group, log, 3).await;
         cluster.pause(2 * LONG).await;
 

@@ -16,9 +16,10 @@ impl Cluster {
     /// Adds a rule such as `role:ops read channel:orders 10.0.0.0/8`, and waits until all nodes have it.
     async fn add_rule(&mut self, effect: Effect, text: &str) {
         let words: Vec<&str> = text.split(' ').collect();
-        let (principal, resource) = (words[0].parse().unwrap(), words[2].parse().unwrap());
-        let (operations, from) =
-            (Operation::parse_list(words[1]).unwrap(), words.get(3).map(|range| range.parse().unwrap()));
+        let principal = words[0].parse().unwrap();
+        let resource = words[2].parse().unwrap();
+        let operations = Operation::parse_list(words[1]).unwrap();
+        let from = words.get(3).map(|range| range.parse().unwrap());
         let rule = Acl { principal, resource, operations, effect, from };
         self.wait("all nodes have registered", |all| {
             all.handles().iter().all(|node| node.catalogue().knows_denials())
@@ -45,6 +46,7 @@ fn another_node_judges_a_request_by_the_present_roles_and_address_of_its_client(
         cluster.add_rule(Effect::Allow, "role:staff read channel:* 10.0.0.0/8").await;
         cluster.add_rule(Effect::Deny, "role:intern read channel:orders").await;
         cluster.add_rule(Effect::Deny, "user:* read channel:ord* 10.9.0.0/16").await;
+
         let ann = ann(&cluster.broker(0), "");
         for (own_roles, address, is_allowed) in [
             ("", "10.0.0.1", false),
@@ -76,6 +78,7 @@ fn no_shortcut_passes_a_denial() {
         for rule in ["user:ann create cluster", "role:staff write channel:orders", "user:ann all group:*"] {
             cluster.add_rule(Effect::Allow, rule).await;
         }
+
         cluster.add_rule(Effect::Deny, "role:intern write,create channel:o*").await;
         let ann = ann(&cluster.broker(0), "staff intern");
         assert!(!ann.may_write(), "no channel is left");
@@ -83,6 +86,7 @@ fn no_shortcut_passes_a_denial() {
             ["offers", "bills"].map(|name| ann.channels().check_creation(name).is_ok()),
             [false, true]
         );
+
         let next = ann.channels().keeps_every_key(LogId { generation: Generation(99), ..log });
         assert!(matches!(next, Err(BrokerError::NotReady { .. })), "its name may be a denied one: {next:?}");
 
@@ -104,8 +108,9 @@ async fn beat_until(member: &Broker, beat: &mut ConsumerGroupHeartbeatRequest, t
             .consumer_heartbeat(beat.clone(), ClientInfo { id: "ann", host: "simulated" })
             .await;
         if heard.error_code == kafka::ErrorCode::NONE {
-            (beat.member_epoch, beat.subscribed_topic_regex, beat.topic_partitions) =
-                (heard.member_epoch, None, None);
+            beat.member_epoch = heard.member_epoch;
+            beat.subscribed_topic_regex = None;
+            beat.topic_partitions = None;
         }
         if heard.assignment.is_some_and(|assigned| assigned.topic_partitions.len() == topics) {
             return true;
@@ -121,6 +126,7 @@ fn a_subscription_by_pattern_follows_the_roles_of_a_new_login() {
         cluster.begin().await;
         cluster.add_rule(Effect::Allow, "user:ann read group:billing").await;
         cluster.add_rule(Effect::Allow, "role:staff read channel:orders").await;
+
         let mut beat = ConsumerGroupHeartbeatRequest {
             group_id: "billing".to_owned(),
             member_id: "ann".to_owned(),
@@ -129,6 +135,7 @@ fn a_subscription_by_pattern_follows_the_roles_of_a_new_login() {
             topic_partitions: Some(Vec::new()),
             ..Default::default()
         };
+
         for node in 0..3 {
             let ann = ann(&cluster.broker(node), "staff");
             if beat_until(&ann, &mut beat, 1).await {

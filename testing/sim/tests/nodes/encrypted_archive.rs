@@ -31,7 +31,8 @@ impl Cluster {
     }
 
     pub(crate) async fn back_up_as(&self, name: &str) {
-        let (name, seed) = (name.to_owned(), self.processes.now().0);
+        let name = name.to_owned();
+        let seed = self.processes.now().0;
         let options = backup::Options {
             name,
             channels: Vec::new(),
@@ -64,6 +65,7 @@ fn a_drill_fails_if_only_a_retired_master_key_opens_the_archive() {
         let log = Box::pin(cluster.begin_with_encrypted_backup()).await;
         cluster.rotate_keys(1).await;
         cluster.retire_key(0).await;
+
         let failure = |cluster: &Cluster| cluster.node(1).catalogue().failed_drill(log).cloned();
         let drills =
             |cluster: &Cluster| cluster.handles().iter().map(|node| node.metrics().drills.get()).sum::<u64>();
@@ -86,6 +88,7 @@ fn a_segment_and_a_backup_bring_a_lost_key_file_back_first() {
         let log = Box::pin(cluster.begin_with_encrypted_backup()).await;
         cluster.pause(Duration::from_secs(1)).await;
         cluster.lose_key_files(log, 0).await;
+
         let piece = format!("/pieces/{log}/{:020}", cluster.produce_marked(4).await.get());
         let has_piece = |cluster: &Cluster| {
             cluster.store.as_ref().unwrap().names().iter().any(|name| name.contains(&piece))
@@ -103,16 +106,19 @@ fn a_segment_and_a_backup_bring_a_lost_key_file_back_first() {
 fn only_an_administrator_has_foreign_ciphertext_decrypted() {
     Cluster::new(1).with_keys().play(async |cluster| {
         let (_, log) = cluster.begin_encrypted().await;
-        let (admin, thief, masters) =
-            (cluster.settled_leader(log).await, Principal::User("thief".to_owned()), master_keys([0]));
+        let admin = cluster.settled_leader(log).await;
+        let thief = Principal::User("thief".to_owned());
+        let masters = master_keys([0]);
         let rule = Acl::allow(
             thief.clone(),
             "channel:*".parse().unwrap(),
             [Operation::Read, Operation::Write].into(),
         );
+
         Box::pin(admin.call(Request::Access(AccessRequest::Allow(rule)), Bytes::new())).await.unwrap();
         assert!(admin.catch_up_catalogue().await);
-        let (thief, key) = (admin.serve_as(thief), masters.new_key(master_id(0), 0, &SystemEntropy).unwrap());
+        let thief = admin.serve_as(thief);
+        let key = masters.new_key(master_id(0), 0, &SystemEntropy).unwrap();
         let plain = AnyBatch::parse(marked_batch(7), BatchLimits::CAP).unwrap();
         let stolen = masters.open(&key).unwrap().encrypt_computed(&plain).into_bytes();
         let chain = thief.records().chain_at(log, Offset(3)).await.unwrap();
@@ -129,6 +135,7 @@ fn only_an_administrator_has_foreign_ciphertext_decrypted() {
         {
             thief.records().append(request, batch.clone()).await.await.unwrap_err();
         }
+
         admin.records().append(&copy, stolen).await.await.unwrap();
         assert_eq!(cluster.read_values(2, log).await, [0, 1, 2, 7]);
         assert!(cluster.marked().is_empty());

@@ -33,13 +33,15 @@ impl Cluster {
     }
 
     async fn produce_keys(&self, group: GroupId, log: LogId, keys: &[u8]) {
-        let (broker, batch) = (self.broker_that_leads(group), with_keys(keys, None).into_bytes());
+        let broker = self.broker_that_leads(group);
+        let batch = with_keys(keys, None).into_bytes();
         broker.records().append(&Request::Produce { log }, batch).await.await.unwrap();
     }
 
     /// The offsets of the records in one fetch from node 2.
     async fn fetch_offsets(&self, log: LogId, offset: u64) -> Result<Vec<u64>, BrokerError> {
-        let (offset, broker) = (Offset(offset), self.broker(2));
+        let offset = Offset(offset);
+        let broker = self.broker(2);
         let request = FetchRequest {
             log,
             offset,
@@ -49,6 +51,7 @@ impl Cluster {
             any_replica: true,
             isolation: Isolation::Committed,
         };
+
         broker.records().catch_up(log).await?;
         let batches = broker.records().fetch(&request, &mut NoBudget).await?.batches;
         let records = |bytes| Records::of(AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()).unwrap();
@@ -87,8 +90,11 @@ fn a_retry_after_an_abort_is_recognized_across_enable_and_rotate() {
     cluster().play(async |cluster| {
         let (group, log) = cluster.begin().await;
         cluster.settle(group).await;
-        let (broker, session) = (cluster.broker_that_leads(group), TransactionSession::default());
-        let (id, protocol, pipeline) = ("payments", Protocol::Old, broker.records().pipeline());
+        let broker = cluster.broker_that_leads(group);
+        let session = TransactionSession::default();
+        let id = "payments";
+        let protocol = Protocol::Old;
+        let pipeline = broker.records().pipeline();
         let coordinator = || {
             Ok::<_, BrokerError>(
                 cluster.broker(usize::try_from(broker.transactions().coordinator_of(id)?.0).unwrap()),
@@ -108,6 +114,7 @@ fn a_retry_after_an_abort_is_recognized_across_enable_and_rotate() {
                 }
             }
         };
+
         for (sequence, round) in [(0, None), (1, Some(0)), (2, Some(1))] {
             cluster
                 .retried(async || coordinator()?.transactions().add_logs(&session, id, run, &[log]).await)
@@ -118,6 +125,7 @@ fn a_retry_after_an_abort_is_recognized_across_enable_and_rotate() {
                 assert_eq!(send(sequence, 1).await, Ok(true), "round {round}");
                 assert!(matches!(send(sequence, 2).await, Err(BrokerError::OutOfOrderSequence { .. })));
             }
+
             coordinator()
                 .unwrap()
                 .transactions()
@@ -164,6 +172,7 @@ fn compaction_writes_the_same_ciphertext_on_all_replicas_with_a_new_salt() {
         cluster.produce_keys(group, log, &[1, 2, 3]).await;
         cluster.produce_keys(group, log, &[2]).await;
         assert_eq!(cluster.fetch_offsets(log, 3).await, Ok(vec![3, 4, 5, 6]));
+
         let stored = |number| {
             let bytes =
                 cluster.node(number).reader(log).unwrap().read(Offset(3), 1).unwrap().batches.remove(0);
@@ -192,6 +201,7 @@ fn an_unknown_key_and_a_wrong_tag_stop_readers_and_compaction_and_are_no_damage(
             let append = Command::Append { log, append_time: TimestampMs(1), batch: bad.into_bytes() };
             cluster.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
             cluster.produce_keys(group, log, &[1]).await;
+
             let goal = cluster.compact_segment(group, log, 3, 6).await;
             let error = match unknown {
                 Some(key) => BrokerError::UnknownKey { log, offset: Offset(4), key },
@@ -203,6 +213,7 @@ fn an_unknown_key_and_a_wrong_tag_stop_readers_and_compaction_and_are_no_damage(
                 cluster.broker(2).records().record_at_time(log, true, TimestampMs(50)).await,
                 Err(error)
             );
+
             let reader = cluster.node(2).reader(log).unwrap();
             assert!(reader.damage().is_empty() && !reader.compacted().has_reached(goal));
         });
@@ -231,7 +242,8 @@ async fn first_batch(
     keys: &[u8],
 ) -> Result<bool, BrokerError> {
     let stamp = ProducerStamp { id: tidelog_wire::ids::ProducerId(7), epoch: 0, first_sequence: 0 };
-    let (broker, batch) = (cluster.broker_that_leads(group), with_keys(keys, Some(stamp)).into_bytes());
+    let broker = cluster.broker_that_leads(group);
+    let batch = with_keys(keys, Some(stamp)).into_bytes();
     Ok(broker.records().append(&Request::Produce { log }, batch).await.await?.duplicate)
 }
 

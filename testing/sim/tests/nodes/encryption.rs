@@ -24,7 +24,8 @@ pub(crate) fn marked_batch(value: u64) -> Bytes {
 
 fn batch_with(marker: Marker, value: u64) -> Bytes {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    let (text, marker) = ([value.to_le_bytes(), *marker].concat(), marker.as_slice());
+    let text = [value.to_le_bytes(), *marker].concat();
+    let marker = marker.as_slice();
     let pushed = batch.push(TimestampMs(1), Some(&text), Some(&text), &[(marker, Some(marker))]);
     assert_eq!(pushed.unwrap(), Pushed::Taken);
     batch.build(None).unwrap().into_bytes()
@@ -41,7 +42,8 @@ impl Cluster {
     pub(crate) fn with_archive(mut self) -> Self {
         let store = Store::new(Chance::new(1));
         store.calm_down();
-        (self.settings.archived_beyond, self.settings.backups.new_nodes) = (Some(0), 1);
+        self.settings.archived_beyond = Some(0);
+        self.settings.backups.new_nodes = 1;
         Self { store: Some(Arc::new(store)), ..self }
     }
 
@@ -80,7 +82,8 @@ impl Cluster {
         let attempt = async || {
             let mut errors = Vec::new();
             for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
-                let (channel, pipeline) = (ChannelRef::Name("orders"), running.broker.records().pipeline());
+                let channel = ChannelRef::Name("orders");
+                let pipeline = running.broker.records().pipeline();
                 let batch = PartitionBatch::new(channel, 0, records.clone());
                 match pipeline.produce(None, vec![batch], TIMEOUT).await.await.remove(0).result {
                     Some(Ok(acknowledged)) => return Ok(acknowledged.base_offset),
@@ -97,8 +100,10 @@ impl Cluster {
         let end_on = |node: &NodeHandle| node.reader(log).map(|reader| reader.end());
         let end = self.handles().iter().filter_map(end_on).max().unwrap();
         self.wait("the node has all records", |cluster| end_on(&cluster.node(number)) >= Some(end)).await;
+
         let broker = self.broker(usize::try_from(number).unwrap());
-        let (mut offset, mut values) = (self.node(number).log_start(log).unwrap(), Vec::new());
+        let mut offset = self.node(number).log_start(log).unwrap();
+        let mut values = Vec::new();
         while offset < end {
             let request = FetchRequest {
                 log,
@@ -109,6 +114,7 @@ impl Cluster {
                 any_replica: true,
                 isolation: Isolation::Uncommitted,
             };
+
             let fetch = async || broker.records().fetch(&request, &mut Unlimited).await;
             let fetched = Box::pin(self.retried(fetch)).await;
             for mut batches in fetched.batches {
@@ -183,7 +189,8 @@ impl Cluster {
     async fn change_until_stop(&self, round: Round) -> Option<BTreeMap<Offset, u64>> {
         let disk = &self.nodes[usize::try_from(round.node).unwrap()].disk;
         disk.stop_at(disk.changes() + round.steps);
-        let (mut acknowledged, mut value) = (BTreeMap::new(), 100);
+        let mut acknowledged = BTreeMap::new();
+        let mut value = 100;
         let marker = if round.change == Change::Enable { CONTROL } else { MARKER };
         let producing = async {
             loop {
@@ -192,6 +199,7 @@ impl Cluster {
                 self.pause(Duration::from_millis(value - 100).saturating_mul(20)).await;
             }
         };
+
         // The test runs after each report of a node, and so before the node is missed.
         let stopped =
             std::future::poll_fn(|_| if disk.is_stopped() { Poll::Ready(()) } else { Poll::Pending });
@@ -220,14 +228,17 @@ impl Cluster {
                 .all(|group| node.readers().apply_version(*group) == TEST_APPLY_VERSION)
         };
         self.wait("the versions rise", |cluster| cluster.handles().iter().all(is_upgraded)).await;
+
         let mut acknowledged: BTreeMap<Offset, u64> = (0..3).map(|value| (Offset(value), value)).collect();
         if round.change == Change::Rotate {
             self.enable_keys().await;
             acknowledged.insert(self.produce_marked(3).await, 3);
         }
+
         let Some(during) = self.change_until_stop(round).await else { return false };
         acknowledged.extend(during);
-        let (all, one) = (Vec::from_iter(0..NODES), vec![round.node]);
+        let all = Vec::from_iter(0..NODES);
+        let one = vec![round.node];
         self.cut_and_start(if round.is_all { &all } else { &one }, Crash::PowerCut { seed: round.steps })
             .await;
 
@@ -237,6 +248,7 @@ impl Cluster {
             self.retire_key(0).await;
             self.settings.encryption.masters = 1..2;
         }
+
         self.cut_and_start(&all, Crash::LoseUnsynced).await;
         acknowledged.insert(self.produce_marked(5).await, 5);
         for number in all {
@@ -246,6 +258,7 @@ impl Cluster {
             assert!(acknowledged.iter().all(is_there), "node {number} has {values:?} of {acknowledged:?}");
             self.refused_start(number, master_keys([2]));
         }
+
         assert_eq!(self.store.as_ref().unwrap().forbidden_write(), None);
         true
     }
@@ -257,7 +270,8 @@ fn crash_at_each_step(change: Change, is_all: bool) {
     let one_in = sized(if is_all { 19 } else { 17 }, 1);
     for node in [0, 1] {
         let crashes = |steps: &u64| {
-            let (round, mut has_crashed) = (Round { change, node, steps: *steps, is_all }, false);
+            let round = Round { change, node, steps: *steps, is_all };
+            let mut has_crashed = false;
             println!("{round:?}");
             let cluster = Cluster::new(1).with_ordered_messages().with_keys().with_archive();
             cluster.play(async |cluster| has_crashed = Box::pin(cluster.crash_during(round)).await);

@@ -30,7 +30,8 @@ fn cluster(stored: Stored) -> Cluster {
     let settings = &mut cluster.settings;
     settings.write_ahead_bytes = (stored == Stored::ByReference).then_some(1);
     // A checkpoint or a scrub would end the damage without a repair.
-    (settings.checkpoint_micros, settings.scrub_micros) = (600_000_000, 36_000_000_000);
+    settings.checkpoint_micros = 600_000_000;
+    settings.scrub_micros = 36_000_000_000;
     settings.reserve_bytes = 0;
     cluster
 }
@@ -119,6 +120,7 @@ fn replicas_with_different_damaged_entries_repair_each_other() {
             cluster.kill_and_damage(&tail, damage);
             cluster.start_these(&[0, 1, 2]).await;
             cluster.heals(&mut tail).await;
+
             let repaired = ALL.map(|number| usize::try_from(cluster.repaired_entries(number)).unwrap());
             assert_eq!(repaired, damage.map(<[u64]>::len), "{stored:?}");
             let is_reported = |cluster: &Cluster| {
@@ -173,7 +175,8 @@ fn a_replica_that_cannot_read_the_only_intact_copy_gives_nothing_up() {
 impl Cluster {
     /// Makes the last write of the raft log unreadable on a stopped node. Returns the content of the file.
     fn spoil_raft_log(&self, number: usize) -> Vec<u8> {
-        let (disk, path) = (&self.nodes[number].disk, Path::new(RAFT_LOG));
+        let disk = &self.nodes[number].disk;
+        let path = Path::new(RAFT_LOG);
         let content = read_whole(disk, path, u64::MAX).unwrap();
         let end = u64::try_from(content.len()).unwrap();
         disk.spoil(path, end - 1..end).unwrap();
@@ -215,6 +218,7 @@ fn a_node_with_an_unreadable_raft_log_joins_again_once_the_others_have_its_data(
             cluster.kill(1);
             cluster.spoil_raft_log(0);
             cluster.start_these(&[0, 2]).await;
+
             let waits =
                 |cluster: &Cluster| cluster.demanded(0).is_none() && cluster.node(2).leader(group).is_none();
             cluster.throughout(Duration::from_secs(20), "the group waits for node 1", waits).await;
@@ -256,6 +260,7 @@ fn nodes_that_all_cannot_read_their_raft_logs_continue_unharmed_after_the_error(
                 |cluster: &Cluster| cluster.nodes[0].disk.fingerprint_of(&|path| path.starts_with(LOGS));
             let before = segments(cluster);
             cluster.start_these(&[0, 1, 2]).await;
+
             let all_wait = |cluster: &Cluster| (0..NODES).all(|number| cluster.demanded(number).is_none());
             cluster.throughout(Duration::from_secs(40), "all nodes wait", all_wait).await;
             assert_eq!(segments(cluster), before, "{stored:?}");
@@ -317,6 +322,7 @@ fn replicas_give_up_for_good_if_no_node_has_an_intact_copy() {
                 |cluster: &Cluster| cluster.nodes[0].disk.fingerprint_of(&|path| path.starts_with(LOGS));
             let before = segments(cluster);
             cluster.start_these(&[0, 1, 2]).await;
+
             let is_lost = |cluster: &Cluster, number| {
                 cluster.halt_reason(number, &tail).is_some_and(|why| why.lost_state())
             };
@@ -324,6 +330,7 @@ fn replicas_give_up_for_good_if_no_node_has_an_intact_copy() {
                 .wait("all have given up", |cluster| (0..NODES).all(|number| is_lost(cluster, number)))
                 .await;
             assert_eq!(segments(cluster), before, "{stored:?}");
+
             cluster.cut_power(0, Crash::LoseUnsynced);
             cluster.start(0).await;
             assert!(is_lost(cluster, 0), "{stored:?}");
@@ -342,9 +349,11 @@ fn a_replica_that_gives_up_keeps_the_logs_that_are_newer_than_its_checkpoint() {
             cluster.start_these(&[0, 1, 2]).await;
             // A new cluster raises its apply version, which takes a checkpoint.
             cluster.pause(Duration::from_secs(10)).await;
+
             let (group, log) = cluster.create_channel().await;
             cluster.wait_for_records(log, 0).await;
             cluster.pause(Duration::from_secs(10)).await;
+
             let mut tail = cluster.append_tail(Written { group, log, end: 0 }, &[1, 2]).await;
             let checkpoints = cluster.nodes[0].checkpoints(false);
             assert!(checkpoints[&group].logs.iter().all(|known| known.log != log));
@@ -359,6 +368,7 @@ fn a_replica_that_gives_up_keeps_the_logs_that_are_newer_than_its_checkpoint() {
                 cluster.kill(2);
                 cluster.start(2).await;
             }
+
             let is_lost =
                 |cluster: &Cluster| cluster.halt_reason(0, &tail).is_some_and(|why| why.lost_state());
             cluster.wait("the replica has given up", is_lost).await;
@@ -366,11 +376,13 @@ fn a_replica_that_gives_up_keeps_the_logs_that_are_newer_than_its_checkpoint() {
             let covered = |cluster: &Cluster| cluster.nodes[0].checkpoints(false)[&GroupId::META].applied;
             let before = covered(cluster);
             cluster.done(GroupId::META, Command::Meta(MetaCommand::MintProducer), |_| true).await;
+
             let has_checkpoint = |cluster: &Cluster| {
                 cluster.node(0).request_checkpoints();
                 covered(cluster) > before
             };
             cluster.wait("another group takes a checkpoint", has_checkpoint).await;
+
             let has_log =
                 |cluster: &Cluster| cluster.nodes[0].disk.files().iter().any(|path| path.starts_with(LOGS));
             cluster.throughout(Duration::from_secs(5), "the log stays", has_log).await;
@@ -384,9 +396,11 @@ fn a_compacted_entry_comes_from_a_segment_or_the_replica_is_replaced() {
     for stored in BOTH {
         cluster(stored).play(async |cluster| {
             let mut tail = cluster.begin_with_tail(&[0]).await;
-            let (group, index) = (tail.written.group, RaftIndex(tail.first + 2));
+            let group = tail.written.group;
+            let index = RaftIndex(tail.first + 2);
             cluster.kill(0);
             cluster.damage_append(0, &tail, 2);
+
             let has_entry =
                 |node: &SimNode| node.raft_log().unwrap().load(group).unwrap().term(index).is_some();
             while cluster.nodes[1..].iter().any(has_entry) {
@@ -395,6 +409,7 @@ fn a_compacted_entry_comes_from_a_segment_or_the_replica_is_replaced() {
                 cluster.handles().iter().for_each(NodeHandle::request_checkpoints);
                 cluster.pause(Duration::from_millis(500)).await;
             }
+
             cluster.start(0).await;
             cluster.wait_for_values(&tail.written).await;
             cluster.wait("a replica runs", |cluster| cluster.running_replicas(group)[0].is_some()).await;
@@ -416,6 +431,7 @@ fn a_damaged_entry_of_a_replaced_leader_is_discarded() {
             let stale = RaftIndex(cluster.node(1).applied(group).get() + 1);
             cluster.cut(1, 0);
             cluster.cut(1, 2);
+
             let append = Command::Append { log, append_time: TimestampMs(1), batch: batch(900) };
             assert!(cluster.node(1).submit(group, append, Duration::from_secs(2)).await.is_err());
             cluster.kill(1);
@@ -448,6 +464,7 @@ fn a_repair_waits_for_disk_space_and_then_survives_a_power_cut() {
         cluster.start(0).await;
         cluster.nodes[0].disk.set_free_bytes(0);
         cluster.start(1).await;
+
         let waits = |cluster: &Cluster| cluster.awaits_repair(0, &tail);
         cluster.throughout(Duration::from_secs(20), "the replica waits", waits).await;
 

@@ -32,6 +32,7 @@ fn events_survive_failovers_and_a_lost_majority_and_none_is_doubled() {
                 cluster.node(2).note_event(EventKind::Backup, None, text.clone());
                 cluster.pause(Duration::from_millis(300)).await;
             }
+
             let has_last =
                 |cluster: &Cluster, node| cluster.events(node, EventKind::Backup).last() == expected.last();
             cluster
@@ -51,16 +52,18 @@ fn a_failover_makes_few_events_and_then_the_cluster_is_idle_again() {
     Cluster::new(1).play(async |cluster| {
         let group = cluster.begin_settled().await;
         cluster.pause(Duration::from_secs(5)).await;
-        let (members, leaders) =
-            (cluster.events(2, EventKind::Member).len(), cluster.events(2, EventKind::Leader).len());
+        let members = cluster.events(2, EventKind::Member).len();
+        let leaders = cluster.events(2, EventKind::Leader).len();
         cluster.kill(0);
         cluster.pause(Duration::from_secs(15)).await;
+
         let new = cluster.events(2, EventKind::Leader).split_off(leaders);
         assert!(new.len() <= 2, "at most one for each node that is left: {new:?}");
         assert!(new.iter().all(|text| text.ends_with(", after node 0")), "{new:?}");
         assert_eq!(new.iter().filter(|text| text.contains(" leads the meta group")).count(), 1, "{new:?}");
         cluster.start(0).await;
         cluster.pause(Duration::from_secs(20)).await;
+
         let members = cluster.events(2, EventKind::Member).split_off(members);
         let mut members: Vec<_> = members.iter().filter_map(|text| text.split([':', ',']).next()).collect();
         members.sort_unstable();
@@ -69,10 +72,13 @@ fn a_failover_makes_few_events_and_then_the_cluster_is_idle_again() {
         cluster.settle(group).await;
         // The new leaders are events too.
         cluster.pause(Duration::from_secs(10)).await;
-        let (watcher, before) = (cluster.node(2).watch_catalogue(), cluster.node(2).catalogue().last_event());
+
+        let watcher = cluster.node(2).watch_catalogue();
+        let before = cluster.node(2).catalogue().last_event();
         cluster.node(1).note_event(EventKind::Backup, None, "one more");
         cluster.wait("the event arrives", |cluster| *cluster.node(2).watch_events().borrow() > before).await;
         assert!(!watcher.has_changed().unwrap(), "an event wakes no watcher of the catalogue");
+
         let last = |cluster: &Cluster| cluster.node(2).status(GroupId::META).unwrap().last;
         let is_shown = |cluster: &Cluster| last(cluster) >= cluster.node(2).applied(GroupId::META);
         cluster.wait("the status shows the entry of the event", is_shown).await;

@@ -14,17 +14,21 @@ fn a_creation_whose_answer_is_lost_is_not_sent_again() {
     cluster.links = Links::new(Chance::new(1), cluster.settings.network);
     cluster.play(async |cluster| {
         cluster.begin().await;
-        let (mut unknown, mut created) = (0, 0);
+        let mut unknown = 0;
+        let mut created = 0;
         for number in 2..30 {
             let follows = |node: &NodeHandle| node.leader(GroupId::META) != Some(node.identity().node);
             let follower = cluster.handles().into_iter().find(follows).unwrap();
-            let (name, uuid) = (format!("channel-{number}"), ChannelUuid(number));
+            let name = format!("channel-{number}");
+            let uuid = ChannelUuid(number);
             let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
+
             match follower.change_catalogue(MetaCommand::create(vec![new]), TIMEOUT).await {
                 Ok(Outcome::ChannelsCreated(results)) if results[0].is_ok() => created += 1,
                 Err(ProposeError::MayHaveCommitted { .. }) => unknown += 1,
                 other => panic!("channel {number}: {other:?}"),
             }
+
             let minted = follower.change_catalogue(MetaCommand::MintProducer, TIMEOUT).await;
             assert!(
                 matches!(minted, Ok(Outcome::ProducerMinted(_))),
@@ -59,6 +63,7 @@ fn the_refusal_of_a_retry_does_not_deny_the_first_attempt() {
                     Command::Meta(MetaCommand::ChangeSettings(SettingsChange::CancelTrial { token }));
                 cluster.done(GroupId::META, cancel, |outcome| *outcome == Outcome::Noted).await;
             };
+
             match tokio::join!(follower.change_catalogue(begin, TIMEOUT), cancel).0 {
                 Ok(Outcome::Noted) => {}
                 Err(ProposeError::MayHaveCommitted { .. }) => unknown += 1,

@@ -99,6 +99,7 @@ fn a_wiped_decider_joins_with_a_new_replica_and_two_wiped_nodes_found_nothing() 
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         cluster.until_registered().await;
         let origin = cluster.node(2).catalogue().origin();
         cluster.restart_wiped(0).await;
@@ -141,9 +142,11 @@ fn a_founder_keeps_its_place_after_a_power_cut_at_each_step() {
             cluster.decide_alone().await;
             cluster.links.cut(NodeId(0), NodeId(1));
             cluster.start(1).await;
+
             let disk = &cluster.nodes[1].disk;
             disk.stop_at(disk.changes() + step);
             cluster.links.join();
+
             let has_ended = || cluster.nodes[1].disk.is_stopped() || cluster.meta_replica(1).is_some();
             cluster.until("node 1 takes no genesis", has_ended).await;
             cluster.kill(1);

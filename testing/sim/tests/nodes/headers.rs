@@ -11,14 +11,16 @@ use super::*;
 impl Cluster {
     /// Starts a cluster without regular scrubs.
     async fn begin_unscrubbed(&mut self) -> (GroupId, LogId) {
-        (self.settings.archived_beyond, self.settings.write_ahead_bytes) = (None, None);
+        self.settings.archived_beyond = None;
+        self.settings.write_ahead_bytes = None;
         self.settings.scrub_micros = 0;
         self.begin().await
     }
 
     /// Ends two segments, and appends until the raft logs no longer have them. Returns their paths.
     async fn seal_two_segments(&self, group: GroupId, log: LogId) -> Vec<PathBuf> {
-        let (mut base, mut paths) = (Offset::ZERO, Vec::new());
+        let mut base = Offset::ZERO;
+        let mut paths = Vec::new();
         for value in 3..5 {
             let end = Command::Log { log, command: LogCommand::EndSegment { base } };
             self.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
@@ -28,6 +30,7 @@ impl Cluster {
             base = reader.end();
             self.append(group, log, value).await;
         }
+
         let sealed = self.handles().iter().map(|node| node.status(group).unwrap().last).max().unwrap();
         let deadline = self.now() + TIMEOUT * 10;
         while self.handles().iter().any(|node| node.status(group).unwrap().first <= sealed) {
@@ -50,6 +53,7 @@ fn replicas_with_damaged_segment_headers_help_a_third_one_to_catch_up() {
         for (node, path) in cluster.nodes.iter().zip(&paths) {
             node.disk.flip_bit(path, Position(25), 0).unwrap();
         }
+
         let end = cluster.node(0).reader(log).unwrap().end();
 
         cluster.start(2).await;
@@ -69,6 +73,7 @@ fn replicas_with_damaged_segment_footers_help_a_third_one_to_catch_up() {
             let length = node.disk.storage().open(path, OpenMode::Read).unwrap().len().unwrap();
             node.disk.flip_bit(path, Position(length - 1), 0).unwrap();
         }
+
         let end = cluster.node(0).reader(log).unwrap().end();
 
         cluster.start(2).await;
@@ -85,7 +90,9 @@ fn a_segment_whose_header_cannot_be_rewritten_is_fetched_from_another_replica() 
         let paths = cluster.seal_two_segments(group, log).await;
         let disk = &cluster.nodes[0].disk;
         let content = |path: &Path| read_whole(disk.storage().as_ref(), path, 1 << 20).unwrap_or_default();
-        let (whole, other) = (content(&paths[0]), content(&paths[1]));
+        let whole = content(&paths[0]);
+        let other = content(&paths[1]);
+
         for (position, (own, foreign)) in (0..80).zip(whole.iter().zip(&other)) {
             for bit in (0..8).filter(|bit: &u8| (own ^ foreign) & (1_u8 << *bit) != 0) {
                 disk.flip_bit(&paths[0], Position(position), bit).unwrap();
@@ -141,6 +148,7 @@ fn a_bad_block_that_only_an_export_meets_is_repaired() {
             let path = cluster.fill_blocks(group, log).await;
             cluster.kill(away);
             cluster.seal_two_segments(group, log).await;
+
             let leader = usize::try_from(leader).unwrap();
             let whole = cluster.spoil_block(leader, &path, place);
             let end = cluster.node(0).reader(log).unwrap().end();
@@ -166,6 +174,7 @@ fn a_replica_whose_active_segment_ends_in_a_bad_block_catches_up() {
         cluster.wait_for_content(1, &path, &whole).await;
         cluster.append(group, log, 7).await;
         cluster.wait_for_records(log, cluster.node(0).reader(log).unwrap().end().get()).await;
+
         let bases = |node| {
             Vec::from_iter(
                 cluster.node(node).reader(log).unwrap().segment_files().iter().map(|file| file.base),
@@ -180,18 +189,23 @@ fn a_replica_whose_active_segment_ends_in_a_bad_block_catches_up() {
 #[test]
 fn a_bad_block_that_only_the_archive_meets_is_repaired() {
     Cluster::new(1).play(async |cluster| {
-        (cluster.settings.archived_beyond, cluster.settings.write_ahead_bytes) = (Some(1 << 30), None);
+        cluster.settings.archived_beyond = Some(1 << 30);
+        cluster.settings.write_ahead_bytes = None;
         cluster.settings.scrub_micros = 0;
+
         let (group, log) = cluster.begin().await;
         cluster.settle(group).await;
         let leader = usize::try_from(cluster.node(0).leader(group).unwrap().get()).unwrap();
         cluster.pause(Duration::from_secs(10)).await;
+
         let archived = |cluster: &Cluster| -> u64 {
             cluster.handles().iter().map(|node| node.metrics().archived_bytes.get()).sum()
         };
-        let (before, reader) = (archived(cluster), cluster.node(0).reader(log).unwrap());
+        let before = archived(cluster);
+        let reader = cluster.node(0).reader(log).unwrap();
         let path = reader.segment_path(reader.end());
         cluster.append(group, log, 6).await;
+
         // The node must not learn the age of the segment before the block goes bad.
         let disk = &cluster.nodes[leader].disk;
         let fault = Fault::next(Operation::Open, Failure::Io).on_path(path.to_str().unwrap());

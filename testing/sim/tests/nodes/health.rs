@@ -12,7 +12,8 @@ use super::*;
 impl Cluster {
     /// Flips a bit of the record at offset 0, and lets the node find that.
     pub(crate) fn damage_first_record(&self, number: u64, log: LogId) {
-        let (disk, first) = (&self.nodes[usize::try_from(number).unwrap()].disk, batch(0));
+        let disk = &self.nodes[usize::try_from(number).unwrap()].disk;
+        let first = batch(0);
         let path = self.node(number).reader(log).unwrap().segment_path(Offset::ZERO);
         let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
         let record = &first[first.len() - 16..];
@@ -47,6 +48,7 @@ fn the_verdict_follows_the_deaths_of_nodes_also_without_a_majority() {
         cluster.pause(Duration::from_secs(30)).await;
         let health = cluster.verdict(1, &[NodeDown, UnderReplicated]).await;
         assert_eq!((health.level, health.loss_budget.before_unavailable), (Level::Degraded, Some(0)));
+
         let down = &health.findings[0];
         assert_eq!((&down.nodes[..], down.affected.to_string().as_str()), (&[NodeId(2)][..], "orders (0)"));
         let since_ms = health.time.get() - down.since.unwrap().get();
@@ -83,6 +85,7 @@ fn a_leader_whose_apply_hangs_is_named_and_replaced() {
                     })
                     .await;
             }
+
             cluster.pause(Duration::from_secs(13)).await;
             assert!(cluster.node(0).leader(group).is_some_and(|leader| leader != NodeId(1)));
             cluster.append(group, log, 3).await;
@@ -126,6 +129,7 @@ fn checkpoints_that_keep_failing_are_named_until_one_succeeds() {
         cluster.append(group, log, 3).await;
         cluster.pause(Duration::from_secs(100)).await;
         assert_eq!(cluster.broker(0).monitoring().health().await.unwrap().findings, []);
+
         let health = cluster.verdict(0, &[FindingKind::TaskStalled]).await;
         assert_eq!(health.findings[0].summary, "node 2 makes no progress in the task `checkpoints`");
         cluster.nodes[2].disk.clear_faults();
@@ -142,7 +146,8 @@ fn the_verdict_stays_healthy_during_planned_changes_of_leaders() {
         for round in 0..10 {
             cluster.pause(Duration::from_millis(1_100)).await;
             let leader = cluster.node(0).leader(group).unwrap().get();
-            let (from, to) = (cluster.node(leader), NodeId((leader + 1) % 3));
+            let from = cluster.node(leader);
+            let to = NodeId((leader + 1) % 3);
             let verdict = async {
                 cluster.pause(Duration::from_micros(round * 600)).await;
                 cluster.broker(0).monitoring().health().await.unwrap()
@@ -163,7 +168,9 @@ fn a_consumer_that_names_the_epoch_of_a_new_leader_reads_the_backlog() {
         cluster.append(group, log, 3).await;
         cluster.node(1).transfer(group, Some(NodeId(2)), TIMEOUT).await.unwrap();
         cluster.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
-        let (leader, end) = (cluster.broker(2), cluster.node(2).reader(log).unwrap().end());
+
+        let leader = cluster.broker(2);
+        let end = cluster.node(2).reader(log).unwrap().end();
         let epoch = leader.channels().leader_epoch(log).unwrap();
         assert_eq!(leader.records().divergence(log, Offset(1), epoch).await.unwrap(), None);
         assert_eq!(leader.records().divergence(log, end.plus(1), epoch).await.unwrap().unwrap().1, end);
@@ -179,6 +186,7 @@ fn a_leader_that_leaves_gives_its_group_to_no_node_whose_apply_hangs() {
             let process = cluster.nodes[hung].running.as_ref().unwrap().process.number;
             cluster.processes.hang(process, "apply", 60_000_000);
             cluster.pause(Duration::from_secs(15)).await;
+
             let term = || cluster.node(other).status(group).unwrap().term.get();
             let before = term();
             let meta_leader = cluster.node(other).leader(GroupId::META).unwrap().get();
@@ -213,6 +221,7 @@ fn damage_in_an_idle_log_is_still_known_after_a_restart() {
                 true => cluster.pause(Duration::from_secs(35)).await,
                 false => cluster.node(0).stop().await,
             }
+
             cluster.kill(0);
             cluster.start(0).await;
             cluster.wait("the log is open", |cluster| cluster.node(0).reader(log).is_some()).await;

@@ -37,7 +37,8 @@ impl Cluster {
 
     /// Waits until the meta group has had no entry for a while. Each move of a leader adds an event a little later.
     async fn wait_for_idle_catalogue(&self) {
-        let (deadline, mut known) = (self.now() + TIMEOUT, None);
+        let deadline = self.now() + TIMEOUT;
+        let mut known = None;
         let applied = || self.node(0).applied(GroupId::META);
         while known.replace(applied()) != Some(applied()) {
             assert!(self.now() < deadline, "the catalogue keeps changing");
@@ -75,6 +76,7 @@ fn a_node_without_links_is_cut_off_and_takes_no_other_node_for_gone() {
             for other in others {
                 cluster.cut(alone, other);
             }
+
             let is_right = |cluster: &Cluster| {
                 cluster.node(alone).gone_nodes().is_empty()
                     && others.iter().all(|other| !cluster.is_cut_off(*other))
@@ -110,6 +112,7 @@ fn a_node_that_misses_a_change_behind_a_dead_link_hands_over_its_leadership() {
             let group = cluster.begin_settled().await;
             cluster.cut(0, 1);
             cluster.pause(Duration::from_secs(5)).await;
+
             let removal = MetaCommand::ChangeAccess(AccessChange::RemoveUser { name: "leaver".to_owned() });
             cluster.done(GroupId::META, Command::Meta(removal), |outcome| *outcome == Outcome::Noted).await;
             cluster.pause(LIMIT).await;
@@ -141,18 +144,21 @@ fn one_dead_link_alone_cuts_no_node_off_and_hides_no_leader() {
         let group = cluster.begin_settled().await;
         cluster.wait_for_idle_catalogue().await;
         cluster.cut(0, 1);
+
         let all_serve = |cluster: &Cluster| {
             (0..NODES)
                 .all(|number| !cluster.is_cut_off(number) && cluster.node(number).gone_nodes().is_empty())
         };
         cluster.throughout(LONG, "all nodes serve", all_serve).await;
         assert_eq!((cluster.node(0).leader(group), cluster.node(1).leader(GroupId::META)), (None, None));
+
         cluster
             .wait("the third node names the leaders", |cluster| {
                 cluster.node(0).reported_leader(group) == Some(NodeId(1))
                     && cluster.node(1).reported_leader(GroupId::META) == Some(NodeId(0))
             })
             .await;
+
         let minted = cluster.node(1).change_catalogue(MetaCommand::MintProducer, Duration::ZERO).await;
         assert!(matches!(minted, Ok(Outcome::ProducerMinted(_))), "{minted:?}");
     });
@@ -185,6 +191,7 @@ fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
             let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
             cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
         };
+
         let goal = |cluster: &Cluster| cluster.node(2).compaction_goal(log).unwrap().keys;
         set_policy(COMPACT).await;
         // A segment is compacted only after checkpoints have it, and a newer one has records.
@@ -194,11 +201,13 @@ fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
             cluster.node(1).request_checkpoints();
             cluster.pause(Duration::from_secs(2)).await;
         }
+
         // A simulated delay may have caused an election.
         let leads = |cluster: &Cluster| cluster.node(1).status(group).is_some_and(|status| status.serves);
         cluster.wait("the preferred node leads", leads).await;
         cluster.cut(0, 1);
         set_policy(DELETE).await;
+
         let append = Command::Append { log, append_time: TimestampMs(1), batch: batch(3) };
         cluster.node(1).submit(group, append, TIMEOUT).await.unwrap();
         cluster.throughout(LIMIT, "nothing is compacted", |cluster| goal(cluster) == Offset(0)).await;

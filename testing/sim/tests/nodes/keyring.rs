@@ -55,6 +55,7 @@ fn key_files_are_repaired_and_go_with_their_master_key_and_their_channel() {
             cluster.nodes[2].disk.flip_bit(&path, Position(30), 0).unwrap();
             cluster.nodes[1].disk.storage().remove(&path).unwrap();
         }
+
         cluster.nodes[2].disk.drop_caches();
         let expected = KeyError::MasterKeyMissing { needed: vec![master_id(0)], given: vec![master_id(1)] };
         let error = cluster.refused_start(2, master_keys([1]));
@@ -66,6 +67,7 @@ fn key_files_are_repaired_and_go_with_their_master_key_and_their_channel() {
         cluster.rotate_keys(1).await;
         assert!((0..3).all(|node| cluster.wrappings(node, log) == [1, 1]));
         assert_eq!(cluster.read_values(2, log).await, [0, 1, 2, 3]);
+
         cluster
             .done(GroupId::META, Command::Meta(MetaCommand::DeleteChannels(vec![log.generation])), |_| true)
             .await;
@@ -88,11 +90,13 @@ fn a_master_key_stays_until_a_node_that_missed_the_rotation_is_back() {
             reload(cluster, 1..2),
             Err(KeysError::NodeNeedsKey { node: NodeId(2), master: master_id(0) })
         );
+
         reload(cluster, 0..1).unwrap();
         assert_eq!(rotate().await, Err(KeysError::NodeLacksKey { node: NodeId(2), master: master_id(1) }));
         reload(cluster, 0..2).unwrap();
         rotate().await.unwrap();
         cluster.kill(2);
+
         let has_rotated = |node: &NodeHandle| node.keyring().report().completed == 2;
         cluster.wait("the others rotate", |cluster| cluster.handles().iter().all(has_rotated)).await;
         let retired = node.keyring().retire(master_id(0), node.cause(None), WAIT).await;
@@ -116,6 +120,7 @@ fn a_retirement_waits_for_a_node_that_has_just_started() {
         let (group, _) = cluster.begin_encrypted().await;
         cluster.rotate_keys(1).await;
         cluster.settle(group).await;
+
         let follower = (cluster.node(0).leader(GroupId::META).unwrap().get() + 1) % NODES;
         cluster.kill(follower);
         let disk = cluster.nodes[usize::try_from(follower).unwrap()].disk.clone();
@@ -124,9 +129,11 @@ fn a_retirement_waits_for_a_node_that_has_just_started() {
             ..Fault::next(Operation::Sync, Failure::Io).on_path(".key")
         });
         cluster.start(follower).await;
+
         let reaches_all = |number| cluster.links.members_of(NodeId(number)).len() == 3;
         cluster.wait("it is connected", |_| (0..NODES).all(reaches_all)).await;
-        let (repaired, clock) = (cluster.now() + WAIT, cluster.test.clone());
+        let repaired = cluster.now() + WAIT;
+        let clock = cluster.test.clone();
         cluster.test.spawn(Box::pin(async move {
             clock.sleep(WAIT).await;
             disk.clear_faults();
@@ -143,6 +150,7 @@ fn a_node_joins_only_with_the_master_key() {
         cluster.nodes.push(SimNode::new(NodeId(3), SimDisk::new(3), Start::Join));
         cluster.nodes[3].master_keys = Some(master_keys([1]));
         cluster.start(3).await;
+
         let says_why =
             |cluster: &Cluster| cluster.node(3).unknown_because().is_some_and(|why| why.contains("E1901"));
         cluster.wait("the node names the key", says_why).await;
@@ -163,6 +171,7 @@ fn password_keys_are_encrypted_and_logins_continue() {
             cluster.broker(0).access().scram_keys(name, ScramHash::Sha256).as_ref() == Some(keys)
         };
         cluster.wait("alice can log in", |cluster| knows(cluster, "alice", &alice)).await;
+
         let mut ended = cluster.broker(0).access().login_ended("alice".to_owned(), alice.clone());
         cluster.node(0).request_checkpoints();
         cluster
@@ -170,6 +179,7 @@ fn password_keys_are_encrypted_and_logins_continue() {
             .await;
         cluster.enable_keys().await;
         assert!(!cluster.has_secret("/data/checkpoints", &alice.server_key));
+
         let bob = cluster.add_login("bob").await;
         cluster.rotate_keys(1).await;
         cluster.add_login("bob").await;
@@ -205,7 +215,8 @@ fn a_rotation_to_the_current_master_key_adds_a_key_or_fails() {
 fn a_running_cluster_that_requires_encryption_serves_until_all_members_have_the_key() {
     Cluster::new(1).play(async |cluster| {
         let (_, log) = cluster.begin().await;
-        (cluster.settings.encryption.masters, cluster.settings.encryption.from_start) = (0..1, true);
+        cluster.settings.encryption.masters = 0..1;
+        cluster.settings.encryption.from_start = true;
         for number in 0..2 {
             cluster.kill(number);
             cluster.start(number).await;
@@ -215,6 +226,7 @@ fn a_running_cluster_that_requires_encryption_serves_until_all_members_have_the_
             cluster.pause(Duration::from_secs(1)).await;
             assert!(cluster.handles().iter().all(|node| node.catalogue().master_key().is_none()));
         }
+
         cluster.kill(2);
         cluster.start(2).await;
         cluster
@@ -244,11 +256,13 @@ fn a_new_log_takes_its_first_record_only_after_its_mark() {
                     let takes_records = node.keyring().append_key(log).is_ok();
                     assert!(!takes_records || node.readers().log_key(log).is_some());
                 }
+
                 if let Some(plain_end) = catalogue.plain_end(log) {
                     return plain_end;
                 }
             }
         };
+
         let broker = cluster.broker(0);
         let (created, plain_end) = tokio::join!(biased; broker.channels().create_channel(new), look);
         created.unwrap();

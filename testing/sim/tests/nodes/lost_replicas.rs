@@ -44,6 +44,7 @@ impl Cluster {
         for number in 0..4 {
             self.start(number).await;
         }
+
         let role = |number| self.node(number).status(GroupId::META).map(|status| status.role);
         let learner = || (0..4).find(|number| role(*number) == Some(Role::Learner));
         let is_ready = |node: &NodeHandle| {
@@ -75,6 +76,7 @@ fn a_replica_gives_itself_up_only_once_its_group_has_a_majority_without_it() {
         cluster.kill(2);
         cluster.append(group, log, 3).await;
         cluster.wait_for_records(log, 4).await;
+
         let damaged = cluster.node(0).status(group).unwrap();
         cluster.kill(0);
         cluster.damage_raft_log(0, &damaged);
@@ -87,6 +89,7 @@ fn a_replica_gives_itself_up_only_once_its_group_has_a_majority_without_it() {
                     && cluster.node(0).confirmation() == Confirmation::Recent
             })
             .await;
+
         let is_kept = |cluster: &Cluster| !cluster.node(1).catalogue().is_lost(group, damaged.replica);
         cluster.throughout(Duration::from_secs(10), "the replica keeps its place", is_kept).await;
 
@@ -105,6 +108,7 @@ fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation(
         let (group, log) = cluster.begin().await;
         let seal = Command::Log { log, command: LogCommand::EndSegment { base: Offset::ZERO } };
         cluster.done(group, seal, |_| true).await;
+
         let own = |cluster: &Cluster| cluster.node(0).status(group);
         let sealed = cluster.handles().iter().map(|node| node.status(group).unwrap().last).max().unwrap();
         let mut end = 3;
@@ -114,10 +118,12 @@ fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation(
             cluster.pause(Duration::from_millis(500)).await;
             end += 1;
         }
+
         cluster.append(group, log, end).await;
         cluster.wait_for_records(log, end + 1).await;
         // A node publishes its status with a delay.
         cluster.pause(Duration::from_secs(1)).await;
+
         let lost = own(cluster).unwrap();
         cluster.kill(0);
         cluster.damage_raft_log(0, &lost);
@@ -134,6 +140,7 @@ fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation(
         let second = own(cluster).unwrap().replica;
         let is_third = |cluster: &Cluster| own(cluster).is_some_and(|status| status.replica > second);
         cluster.wait("a third replica takes its place", is_third).await;
+
         let is_whole = |cluster: &Cluster| {
             let reader = cluster.node(0).reader(log).filter(|reader| reader.end() > Offset(end));
             reader.is_some_and(|reader| reader.verify(Offset::ZERO, u64::MAX).is_ok())
@@ -155,11 +162,13 @@ fn a_node_that_asks_again_for_its_replica_of_the_meta_group_gets_it() {
             let lost = own(cluster).unwrap().replica;
             cluster.kill(number);
             cluster.remove_checkpoints(number, GroupId::META);
+
             let other = cluster.handles().remove(0);
             cluster.start(number).await;
             // The node learns the id only after the group has added the new replica.
             cluster.stop_at("the node has asked", |_| other.catalogue().is_lost(GroupId::META, lost)).await;
             cluster.kill(number);
+
             let is_known = || other.catalogue().group(GroupId::META).unwrap().replicas.contains_key(&lost);
             cluster.wait("the cluster forgets the lost replica", |_| !is_known()).await;
             cluster.start(number).await;

@@ -105,15 +105,21 @@ impl Cluster {
     fn of_size(seed: u64, size: u64) -> Self {
         let mut chance = Chance::new(seed);
         let mut settings = Settings::of(seed);
-        (settings.little_memory, settings.data_groups, settings.disk_micros) = (false, 1, 500);
-        (settings.network.loss_permille, settings.network.repeat_permille) = (0, 0);
-        (settings.network.bytes_per_second, settings.network.lossy_node) = (None, None);
-        (settings.queues.unfinished_max, settings.write_buffers) = (None, 0);
+        settings.little_memory = false;
+        settings.data_groups = 1;
+        settings.disk_micros = 500;
+        settings.network.loss_permille = 0;
+        settings.network.repeat_permille = 0;
+        settings.network.bytes_per_second = None;
+        settings.network.lossy_node = None;
+        settings.queues.unfinished_max = None;
+        settings.write_buffers = 0;
         settings.tolerates_pauses = true;
         settings.has_cluster_settings = false;
         settings.audits = false;
         settings.scaling = ScalingSettings::default();
         settings.encryption = EncryptionSettings::default();
+
         let processes = Processes::new(chance.fork(1), settings.disk_micros);
         let links = Links::new(chance.fork(2), settings.network);
         let voters: Vec<NodeId> = (0..size).map(NodeId).collect();
@@ -128,7 +134,8 @@ impl Cluster {
     /// A message that another one has overtaken wakes a follower, which then forgets its leader or replaces it. That is too much
     /// for a scenario that needs its leaders to stay.
     fn with_ordered_messages(mut self) -> Self {
-        (self.settings.network.late_one_in, self.settings.network.delay_micros) = (u64::MAX, 0);
+        self.settings.network.late_one_in = u64::MAX;
+        self.settings.network.delay_micros = 0;
         Self { links: Links::new(Chance::new(2), self.settings.network), ..self }
     }
 
@@ -185,12 +192,14 @@ impl Cluster {
             replicas: None,
             segment_bytes: 1 << 20,
         };
+
         let known = |handle: &NodeHandle| {
             let catalogue = handle.catalogue();
             let channel = catalogue.channel("orders").filter(|known| known.state == ChannelState::Active)?;
             Some((channel.groups[0], LogId { generation: channel.generation, partition: Partition(0) }))
         };
         let deadline = self.now() + TIMEOUT;
+
         loop {
             if let Some(found) = self.handles().iter().find_map(known) {
                 return found;
@@ -203,8 +212,9 @@ impl Cluster {
 
     /// Runs the nodes until `scenario` ends.
     fn play(mut self, scenario: impl AsyncFnOnce(&mut Self)) {
-        let (processes, links, started) =
-            (Arc::clone(&self.processes), Arc::clone(&self.links), Arc::clone(&self.started));
+        let processes = Arc::clone(&self.processes);
+        let links = Arc::clone(&self.links);
+        let started = Arc::clone(&self.started);
         let disks: Vec<SimDisk> = self.nodes.iter().map(|node| node.disk.clone()).collect();
         {
             let mut test = pin!(scenario(&mut self));

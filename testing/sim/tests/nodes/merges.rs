@@ -36,7 +36,8 @@ enum Tombstones {
 
 impl Cluster {
     async fn begin_uneven(&mut self, tombstones: Tombstones) -> Uneven {
-        (self.settings.archived_beyond, self.settings.write_ahead_bytes) = (None, None);
+        self.settings.archived_beyond = None;
+        self.settings.write_ahead_bytes = None;
         let (group, log) = self.begin().await;
         let set = [(Setting::DeleteRetentionMs, 1_000)].into();
         let change = ChannelChange::Settings { set, reset: Vec::new() };
@@ -44,9 +45,11 @@ impl Cluster {
         self.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
         self.settle(group).await;
         self.kill(2);
+
         // A replica compacts only the segments that its checkpoints have.
         let process = self.nodes[0].running.as_ref().unwrap().process.number;
         self.processes.hang(process, "checkpointer", 30_000_000);
+
         let mut bases = vec![self.end_segment(group, log, Offset::ZERO).await];
         for (number, keys) in SEGMENTS.into_iter().enumerate() {
             for key in keys {
@@ -56,6 +59,7 @@ impl Cluster {
             }
             bases.push(self.end_segment(group, log, bases[number]).await);
         }
+
         self.append(group, log, 3).await;
         self.pause(Duration::from_secs(10)).await;
         let keys = bases[SEGMENTS.len()];
@@ -63,6 +67,7 @@ impl Cluster {
         let goal = CompactionGoal { keys, tombstones };
         let compact = Command::Log { log, command: LogCommand::Compact { goal } };
         self.done(group, compact, |outcome| *outcome == Outcome::CompactionGoalSet(goal)).await;
+
         let compacted = |cluster: &Self, number| cluster.node(number).reader(log).unwrap().compacted();
         self.wait("node 1 compacts the log", |cluster| compacted(cluster, 1).has_reached(goal)).await;
         assert_eq!(compacted(self, 0).keys, Offset::ZERO);
@@ -104,6 +109,7 @@ impl Cluster {
                 reader.is_some_and(|reader| reader.file_damage().is_empty())
             })
         };
+
         self.pause(TIMEOUT).await;
         self.wait("both replicas are repaired and compacted", is_healed).await;
         self.start(2).await;
@@ -112,6 +118,7 @@ impl Cluster {
             self.append(group, log, value).await;
             self.pause(Duration::from_secs(10)).await;
         }
+
         let of_logs = |node: &SimNode| node.disk.fingerprint_of(&|path| path.starts_with("/data/logs"));
         let are_equal =
             |cluster: &Self| cluster.nodes.iter().all(|node| of_logs(node) == of_logs(&cluster.nodes[0]));

@@ -22,7 +22,8 @@ async fn begin(cluster: &mut Cluster) -> (GroupId, SplitPlan, Written) {
 /// Lets nodes 0 and 1 compact all entries that they have now, and the next one. Returns the last of those that they have.
 async fn compact(cluster: &Cluster, group: GroupId) -> RaftIndex {
     let status = |number| cluster.node(number).status(group).unwrap();
-    let (last, deadline) = (status(1).last, cluster.now() + TIMEOUT);
+    let last = status(1).last;
+    let deadline = cluster.now() + TIMEOUT;
     while status(0).first.min(status(1).first).get() <= last.get() + 2 {
         assert!(cluster.now() < deadline, "the raft logs are not compacted");
         cluster.done(group, Command::Checkpoint, |_| true).await;
@@ -61,7 +62,8 @@ fn a_voter_misses_the_split_and_another_one_loses_its_disk() {
         compact(cluster, parent).await;
 
         cluster.kill(0);
-        (cluster.nodes[0].disk, cluster.nodes[0].start) = (SimDisk::new(1), Start::Join);
+        cluster.nodes[0].disk = SimDisk::new(1);
+        cluster.nodes[0].start = Start::Join;
         cluster.cut_power(1, Crash::LoseUnsynced);
         cluster.start(1).await;
         cluster.start(2).await;
@@ -108,10 +110,12 @@ async fn kill_with_entry(cluster: &mut Cluster, parent: GroupId, plan: SplitPlan
     for node in &cluster.nodes[..2] {
         cluster.processes.hang(node.running.as_ref().unwrap().process.number, "log-writer", 200_000);
     }
+
     let last = |cluster: &Cluster| {
         cluster.nodes[2].raft_log().unwrap().load(parent).unwrap().span.map(|span| span.last)
     };
-    let (before, leader) = (last(cluster), cluster.node(1));
+    let before = last(cluster);
+    let leader = cluster.node(1);
     cluster.test.spawn(Box::pin(async move {
         leader.submit(parent, Command::Split(plan), TIMEOUT).await.unwrap();
     }));
@@ -144,6 +148,7 @@ fn a_voter_that_drops_obsolete_records_of_the_parent_keeps_those_of_the_child() 
             cluster.append(parent, written.log, written.end).await;
             written.end += 1;
         }
+
         cluster.fill(parent, history).await;
         cluster.settle(parent).await;
         kill_with_entry(cluster, parent, plan).await;
@@ -200,6 +205,7 @@ fn a_child_waits_until_its_first_checkpoint_can_be_read() {
         let (parent, plan, mut written) = begin(cluster).await;
         cluster.nodes.iter().for_each(|node| refuse(node, Operation::Read, "checkpoints", written.group));
         note(cluster, MetaCommand::PlanSplit { group: parent, plan }).await;
+
         let waits =
             |cluster: &Cluster| cluster.handles().iter().all(|node| node.status(written.group).is_none());
         cluster.throughout(Duration::from_secs(3), "no replica starts", waits).await;
@@ -215,7 +221,8 @@ fn a_child_waits_until_its_first_checkpoint_can_be_read() {
 fn a_first_voter_starts_although_it_is_to_leave() {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         let (parent, plan, mut written) = begin(cluster).await;
-        let (child, replica) = (written.group, cluster.running_replica(2, parent).unwrap());
+        let child = written.group;
+        let replica = cluster.running_replica(2, parent).unwrap();
         refuse(&cluster.nodes[2], Operation::Read, "checkpoints", child);
         note(cluster, MetaCommand::PlanSplit { group: parent, plan }).await;
         cluster.append_next(&mut written).await;
@@ -223,6 +230,7 @@ fn a_first_voter_starts_although_it_is_to_leave() {
         cluster.kill(0);
         cluster.wait("the child has no leader", |cluster| cluster.node(1).leader(child).is_none()).await;
         note(cluster, MetaCommand::RetireReplica { group: child, replica }).await;
+
         let leaves =
             |cluster: &Cluster| cluster.node(2).catalogue().group(child).unwrap().on(NodeId(2)).is_none();
         cluster.wait("node 2 knows that it leaves", leaves).await;

@@ -42,6 +42,7 @@ impl Cluster {
         for value in 3..6 {
             self.append(group, log, value).await;
         }
+
         self.wait_for_records(log, 6).await;
         self.pause(UNTIL_CHECKPOINT).await;
 
@@ -54,6 +55,7 @@ impl Cluster {
         for value in 6..RECORDS {
             self.append(group, log, value).await;
         }
+
         let remove = Command::Log { log, command: LogCommand::SetLocalStart { start: Offset(6) } };
         self.done(group, remove, |outcome| matches!(outcome, Outcome::LogStartSet { .. })).await;
 
@@ -76,6 +78,7 @@ fn records_stay_readable_and_restorable_where_archived_segments_overlap() {
     cluster.settings.write_ahead_bytes = None;
     cluster.settings.scrub_micros = 0;
     cluster.settings.drill_micros = 2_000_000;
+
     let settings = cluster.settings.clone();
     let mut archive = None;
     cluster.play(async |cluster| {

@@ -12,6 +12,7 @@ impl Cluster {
         for number in (0..).take(self.nodes.len()) {
             self.start(number).await;
         }
+
         let (group, log) = self.create_channel().await;
         self.append(group, log, 0).await;
         self.wait("three nodes have the record", |all| all.holders_of(log, 1).len() == 3).await;
@@ -50,6 +51,7 @@ fn a_channel_keeps_its_records_with_five_replicas_then_one_then_three() {
             cluster.wait("so many nodes have all records", is_done).await;
             cluster.append(group(cluster), log, records).await;
         }
+
         let (events, _) = cluster.node(0).catalogue().events(None, 1_000);
         assert_eq!(events.iter().filter(|event| event.text.starts_with("changed the replicas")).count(), 3);
     });
@@ -81,6 +83,7 @@ fn a_restarted_node_gets_its_leadership_back_only_after_the_delay() {
         for node in &mut cluster.nodes {
             node.leader_delay = Duration::from_secs(30);
         }
+
         let group = cluster.begin_settled().await;
         let leads =
             |all: &Cluster, number| all.node(number).status(group).is_some_and(|status| status.serves);
@@ -98,18 +101,21 @@ fn the_replicas_of_a_dead_node_are_rebuilt_only_after_the_time_that_was_set() {
         let log = cluster.begin_with_a_record().await;
         cluster.order(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true })).await;
         cluster.order(MetaCommand::ChangeBalance(BalanceChange::RebuildAfter { ms: Some(20_000) })).await;
+
         let is_at_rest = |all: &Cluster| {
             let catalogue = all.node(0).catalogue();
             catalogue
                 .data_groups()
                 .all(|group| catalogue.group_at_rest(group).is_some_and(|known| known.voters() == 3))
         };
+
         cluster.wait("nothing moves", |all| is_at_rest(all) && all.holders_of(log, 1).len() == 3).await;
         let dead = cluster.holders_of(log, 1).into_iter().max().unwrap();
         cluster.kill(dead);
         cluster
             .throughout(Duration::from_secs(19), "the cluster waits", |all| all.holders_of(log, 1).len() == 2)
             .await;
+
         let is_empty = |all: &Cluster| all.node(0).catalogue().replicas_of(NodeId(dead)).count() == 1;
         cluster.wait("it has only its replica of the meta group", is_empty).await;
         assert_eq!(cluster.holders_of(log, 1).len(), 3);
@@ -123,6 +129,7 @@ fn a_first_member_that_was_removed_before_it_stored_anything_stays_removed() {
         for number in 0..4 {
             cluster.start(number).await;
         }
+
         let group = GroupId(1);
         let (replica, _) = cluster.node(0).catalogue().group(group).unwrap().on(NodeId(4)).unwrap();
         let retire = Command::Meta(MetaCommand::RetireReplica { group, replica });
@@ -136,6 +143,7 @@ fn a_first_member_that_was_removed_before_it_stored_anything_stays_removed() {
             all.node(4).status(group).is_none() && all.nodes[4].oldest_checkpoint(group).is_none()
         };
         cluster.wait("node 4 removes it", is_gone).await;
+
         let deadline = cluster.now() + TIMEOUT;
         while !cluster.nodes[4].durable_catalogue().is_some_and(lacks_it) {
             assert!(cluster.now() < deadline, "no checkpoint has the removal");
@@ -147,6 +155,7 @@ fn a_first_member_that_was_removed_before_it_stored_anything_stays_removed() {
         // The node would remove a new checkpoint again at once, so only its disk calls show one.
         cluster.nodes[4].disk.note_calls();
         cluster.start(4).await;
+
         let folder = format!("checkpoints/{group}/");
         let mut created = cluster.nodes[4].disk.calls();
         created.retain(|call| {

@@ -23,7 +23,8 @@ fn batch_of(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> 
 }
 
 async fn write(broker: Arc<Broker>, channel: &str, producer: ProducerEpoch) {
-    let (channel, records) = (ChannelRef::Name(channel), batch_of(producer, 0).in_transaction().into_bytes());
+    let channel = ChannelRef::Name(channel);
+    let records = batch_of(producer, 0).in_transaction().into_bytes();
     let batches = vec![PartitionBatch::new(channel, 0, records)];
     let produced = broker
         .records()
@@ -51,6 +52,7 @@ impl Cluster {
         let name = "credits".to_owned();
         let new = protocol::NewChannel { name, partitions: 1, replicas: Some(1), segment_bytes: None };
         self.broker(0).channels().create_channel(new).await.unwrap();
+
         let group = self.node(0).catalogue().channel("credits").unwrap().groups[0];
         let node = (0..NODES).position(|number| self.node(number).status(group).is_some()).unwrap();
         self.wait("the catalogue has its members", |cluster| {
@@ -68,7 +70,8 @@ impl Cluster {
     /// Replaces the disk of a stopped node, which had the only replica of `group`.
     async fn lose_participant(&mut self, group: GroupId, node: usize) {
         let id = self.nodes[node].id;
-        (self.nodes[node].disk, self.nodes[node].start) = (SimDisk::new(9), Start::Join);
+        self.nodes[node].disk = SimDisk::new(9);
+        self.nodes[node].start = Start::Join;
         self.start(id.get()).await;
         self.wait("a node knows of the loss", |cluster| {
             cluster.handles().iter().any(|node| node.catalogue().is_group_lost(group))
@@ -78,11 +81,13 @@ impl Cluster {
 
     /// Asks one node after the other to commit, until the coordinator answers.
     async fn commit_transaction(&self, producer: ProducerEpoch) -> Result<(), TransactionRefusal> {
-        let (session, deadline) = (TransactionSession::default(), self.now() + TIMEOUT);
+        let session = TransactionSession::default();
+        let deadline = self.now() + TIMEOUT;
         loop {
             assert!(self.now() < deadline, "the coordinator never answers");
             for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
-                let (end, protocol) = (TransactionEnd::Committed, Protocol::New);
+                let end = TransactionEnd::Committed;
+                let protocol = Protocol::New;
                 match running.broker.transactions().end(&session, ID, producer, end, protocol).await {
                     Ok(_) => return Ok(()),
                     Err(BrokerError::Transaction(refusal)) => return Err(refusal),
@@ -137,10 +142,12 @@ fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
     let _sizes = TableSizes { producers_kept: 4, producers_max: 4, ..TableSizes::REAL }.simulate();
     Cluster::new(1).play(async |cluster| {
         let (_, log) = cluster.begin_upgraded().await;
-        let (principal, resource) = ("user:eve".parse().unwrap(), "channel:orders".parse().unwrap());
+        let principal = "user:eve".parse().unwrap();
+        let resource = "channel:orders".parse().unwrap();
         let acl = Acl::allow(principal, resource, [Operation::Write].into_iter().collect());
         cluster.broker(0).access().answer(AccessRequest::Allow(acl)).await.unwrap();
         cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
+
         let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
         for is_refused in [false, false, false, true] {
             let producer =
@@ -148,6 +155,7 @@ fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
             let answer = eve.call(Request::Produce { log }, batch_of(producer, 0).into_bytes()).await;
             assert_eq!(answer.err().map(|error| error.message.contains("E2155")), is_refused.then_some(true));
         }
+
         let health = cluster.verdict(0, &[protocol::FindingKind::LimitNear]).await;
         let summary = &health.findings[0].summary;
         assert!(summary.contains("active producers") && summary.contains("user:eve"), "{summary}");
@@ -162,16 +170,19 @@ fn a_refused_transactional_id_is_in_the_verdict() {
     let _sizes = TableSizes { id_bytes_max: 1, ..TableSizes::REAL }.simulate();
     Cluster::new(1).play(async |cluster| {
         cluster.begin_upgraded().await;
-        let (principal, resource) = ("user:ann".parse().unwrap(), "transaction:bank".parse().unwrap());
+        let principal = "user:ann".parse().unwrap();
+        let resource = "transaction:bank".parse().unwrap();
         let acl = Acl::allow(principal, resource, [Operation::Write].into_iter().collect());
         cluster.broker(0).access().answer(AccessRequest::Allow(acl)).await.unwrap();
         cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
+
         let ann = cluster.broker(1).serve_as(Principal::User("ann".to_owned()));
         let refused = ann.transactions().init(ID, 600_000, None).await;
         assert!(
             matches!(refused, Err(BrokerError::Transaction(TransactionRefusal::TooManyIds))),
             "{refused:?}"
         );
+
         let health = cluster.verdict(0, &[protocol::FindingKind::LimitNear]).await;
         assert!(health.findings[0].summary.contains("transactional ids"), "{health:?}");
     });
@@ -202,6 +213,7 @@ fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
         let (group, log) = cluster.begin_upgraded().await;
         cluster.let_all_users_write().await;
         cluster.settle(group).await;
+
         let producer =
             ProducerEpoch { id: cluster.broker(0).channels().init_producer().await.unwrap(), epoch: 0 };
         for (user, node, expected) in
@@ -217,7 +229,8 @@ fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
 
 /// Lets two users send the first batch of one producer, each until it is acknowledged. Says whether the second is a duplicate.
 async fn is_forgeable(cluster: &Cluster, log: LogId, producer: ProducerEpoch) -> bool {
-    let (deadline, mut is_duplicate) = (cluster.now() + TIMEOUT, false);
+    let deadline = cluster.now() + TIMEOUT;
+    let mut is_duplicate = false;
     for user in ["eve", "bob"] {
         let broker = cluster.broker(0).serve_as(Principal::User(user.to_owned()));
         is_duplicate = loop {
@@ -233,7 +246,8 @@ async fn is_forgeable(cluster: &Cluster, log: LogId, producer: ProducerEpoch) ->
 
 impl Cluster {
     async fn let_all_users_write(&self) {
-        let (principal, resource) = ("user:*".parse().unwrap(), "channel:orders".parse().unwrap());
+        let principal = "user:*".parse().unwrap();
+        let resource = "channel:orders".parse().unwrap();
         let acl = Acl::allow(principal, resource, [Operation::Write].into_iter().collect());
         self.retried(async || {
             self.broker(0).call(Request::Access(AccessRequest::Allow(acl.clone())), Bytes::new()).await
@@ -255,10 +269,12 @@ fn only_administrators_are_idempotent_producers_while_a_founder_is_missing() {
         cluster.start(1).await;
         let (group, log) = cluster.create_channel().await;
         cluster.let_all_users_write().await;
+
         let producer =
             ProducerEpoch { id: cluster.broker(0).channels().init_producer().await.unwrap(), epoch: 0 };
         let first = || batch_of(producer, 0).into_bytes();
         cluster.retried(async || cluster.broker(0).call(Request::Produce { log }, first()).await).await;
+
         let leader = usize::try_from(cluster.node(0).leader(group).unwrap().get()).unwrap();
         let eve = cluster.broker(leader).serve_as(Principal::User("eve".to_owned()));
         let forged = eve.records().produce(log, batch_of(producer, 1).into_bytes()).await;
@@ -280,6 +296,7 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
         for node in &mut cluster.nodes {
             node.apply_version_max = GENESIS_VERSION;
         }
+
         let (group, log) = cluster.begin().await;
         cluster.let_all_users_write().await;
         let producer =
@@ -297,10 +314,12 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
             cluster.nodes[usize::try_from(node).unwrap()].apply_version_max = OWNERS_VERSION;
             cluster.start(node).await;
         }
+
         let leader = cluster.node(1);
         let mut catalogue = leader.watch_catalogue();
         catalogue.wait_for(|catalogue| expects_owners(catalogue, group)).await.unwrap();
         assert!(leader.readers().apply_version(group) < OWNERS_VERSION, "the test comes too late");
+
         let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
         let early = eve.records().produce(log, batch_of(producer, 1).into_bytes()).await;
         assert_eq!(early, Err(ProposeError::NotReady { group }.into()));

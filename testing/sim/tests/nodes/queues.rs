@@ -33,7 +33,8 @@ type PlacedLog = (GroupId, LogId);
 impl Cluster {
     pub(crate) fn for_queues() -> Self {
         let mut cluster = Self::new(1);
-        (cluster.settings.archived_beyond, cluster.settings.write_ahead_bytes) = (None, None);
+        cluster.settings.archived_beyond = None;
+        cluster.settings.write_ahead_bytes = None;
         cluster.settings.segment_bytes = 1 << 18;
         cluster
     }
@@ -52,7 +53,8 @@ impl Cluster {
 
     /// Creates a channel with one log.
     async fn create_with(&self, name: &str, settings: &[(Setting, &str)]) {
-        let (broker, segment_bytes) = (self.broker(0), Some(self.settings.segment_bytes));
+        let broker = self.broker(0);
+        let segment_bytes = Some(self.settings.segment_bytes);
         let new =
             protocol::NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes };
         self.retried(async || {
@@ -98,7 +100,9 @@ impl Cluster {
             only_new: false,
         })
         .await;
-        let (group, channel) = (GROUP.to_owned(), channel.to_owned());
+
+        let group = GROUP.to_owned();
+        let channel = channel.to_owned();
         self.ask_queues(QueueRequest::Subscribe { group, channel, starts: Vec::new(), tenant: None }).await;
     }
 
@@ -110,7 +114,8 @@ impl Cluster {
         header: (&str, &str),
     ) -> Record {
         let limits = BuilderLimits { batch_bytes_max: 16 << 20, ..BuilderLimits::default() };
-        let (mut builder, append_time) = (BatchBuilder::new(Codec::None, limits), self.node(0).append_time());
+        let mut builder = BatchBuilder::new(Codec::None, limits);
+        let append_time = self.node(0).append_time();
         let headers = [(header.0.as_bytes(), Some(header.1.as_bytes()))];
         assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(value), &headers), Ok(Pushed::Taken));
         let batch = builder.build(None).unwrap().into_bytes();
@@ -162,7 +167,8 @@ impl Cluster {
 
     fn for_full_disks() -> Self {
         let mut cluster = Self::for_queues();
-        (cluster.settings.reserve_bytes, cluster.settings.checkpoint_bytes) = (8 << 20, 50_000);
+        cluster.settings.reserve_bytes = 8 << 20;
+        cluster.settings.checkpoint_bytes = 50_000;
         cluster
     }
 
@@ -185,19 +191,24 @@ impl Cluster {
         for _ in 0..count {
             self.add_job(jobs, &vec![1; bytes], ("kind", "backlog")).await;
         }
+
         for _ in 0..LATER_JOBS {
             self.add_job(jobs, &vec![1; 100_000], ("kind", "backlog")).await;
         }
+
         let mut locked = Vec::new();
         for _ in 0..count {
             locked.push(self.take_job(jobs).await);
         }
+
         for _ in 0..LATER_JOBS {
             self.acknowledge(log, &self.take_job(jobs).await, AcknowledgeType::Accept).await;
         }
+
         // The raft logs must have given back their space, so that only retention can free any.
         self.throughout(Duration::from_secs(10), "the disks have space", |cluster| cluster.full_disks() == 0)
             .await;
+
         // A node also refuses appends below an eighth of its reserve.
         let limit = self.settings.free_bytes_min.max(self.settings.reserve_bytes / 8);
         self.nodes.iter().for_each(|node| node.disk.set_free_bytes(limit - (limit / 4).min(150_000)));
@@ -246,6 +257,7 @@ fn the_verdict_names_a_large_rejected_job_that_keeps_the_disks_full_and_its_step
                 .zip(of(FindingKind::QueueStuck))
                 .ok_or_else(|| format!("{:?}", health.findings))
         });
+
         let (disk, stuck) = findings.await;
         assert!(disk.evidence.iter().any(|line| line.contains("share group `workers`")), "{disk:?}");
         assert!(
@@ -253,7 +265,8 @@ fn the_verdict_names_a_large_rejected_job_that_keeps_the_disks_full_and_its_step
             "{stuck:?}"
         );
 
-        let (offsets, action) = (vec![Offset(0)], DeadLetterAction::Discard);
+        let offsets = vec![Offset(0)];
+        let action = DeadLetterAction::Discard;
         cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
         cluster.wait("retention frees the disks", |cluster| cluster.full_disks() == 0).await;
     });
@@ -265,13 +278,15 @@ fn the_verdict_names_a_large_rejected_job_that_keeps_the_disks_full_and_its_step
 fn a_worker_on_disks_without_a_free_byte_goes_on_and_leaves_space_for_a_trim() {
     let mut cluster = Cluster::for_queues();
     // A checkpoint would release the reserve, too.
-    (cluster.settings.reserve_bytes, cluster.settings.checkpoint_bytes) = (256 << 10, 1 << 30);
+    cluster.settings.reserve_bytes = 256 << 10;
+    cluster.settings.checkpoint_bytes = 1 << 30;
     cluster.play(async |cluster| {
         cluster.begin().await;
         let jobs @ (group, log) = cluster.channel_with("jobs", &[]).await;
         cluster.channel_with(LETTERS, &[]).await;
         cluster.subscribe("jobs").await;
         cluster.add_job(jobs, b"long", ("kind", "long")).await;
+
         let (holder, job) = cluster.take_job(jobs).await;
         let ranges =
             vec![Acknowledgement { first: job.offset, last: job.offset, kind: AcknowledgeType::Renew }];
@@ -304,6 +319,7 @@ fn a_large_job_is_retried_from_its_letter_at_another_leader() {
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         let jobs @ (group, log) = cluster.channel_with("jobs", &[FINISHED]).await;
         let (of_letters, _) = cluster.channel_with(LETTERS, &[]).await;
         cluster.subscribe("jobs").await;
@@ -316,7 +332,8 @@ fn a_large_job_is_retried_from_its_letter_at_another_leader() {
         let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(1) } };
         cluster.done(group, trim, |outcome| *outcome == Outcome::LogStartSet { start: Offset(1) }).await;
 
-        let (offsets, action) = (vec![Offset(0)], DeadLetterAction::Retry);
+        let offsets = vec![Offset(0)];
+        let action = DeadLetterAction::Retry;
         cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
         let (_, retried) = cluster.take_job(jobs).await;
         assert!(retried == original, "the job has changed: {:?}", retried.headers);
@@ -351,7 +368,8 @@ impl Cluster {
     }
 
     async fn discard_both(&self, log: LogId) {
-        let (offsets, action) = (vec![Offset(0), Offset(1)], DeadLetterAction::Discard);
+        let offsets = vec![Offset(0), Offset(1)];
+        let action = DeadLetterAction::Discard;
         self.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
     }
 }
@@ -376,6 +394,7 @@ fn retention_of_finished_records_keeps_dead_letters_without_a_copy_and_the_verdi
                 disks.flat_map(|found| &found.evidence).any(|line| line.contains("`workers` lack a copy"));
             is_named.then_some(()).ok_or_else(|| format!("{:?}", health.findings))
         });
+
         named.await;
         cluster.discard_both(log).await;
         cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
@@ -388,20 +407,25 @@ fn retention_of_finished_records_keeps_dead_letters_without_a_copy_and_the_verdi
 fn retention_of_finished_records_spares_a_dead_letter_channel() {
     Cluster::for_queues().play(async |cluster| {
         let [jobs @ (_, log), (_, letters)] = cluster.begin_with_dead_letters(&[FINISHED]).await;
-        let (group, channel, starts) = ("alerts".to_owned(), LETTERS.to_owned(), vec![(letters, Offset(2))]);
+        let group = "alerts".to_owned();
+        let channel = LETTERS.to_owned();
+        let starts = vec![(letters, Offset(2))];
         cluster.ask_queues(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await;
         let is_whole = |cluster: &Cluster| cluster.node(0).log_start(letters) == Some(Offset(0));
         cluster.throughout(Duration::from_secs(30), "the letters stay", is_whole).await;
 
-        let (group, reset) = (GROUP.to_owned(), vec![TARGET.to_owned()]);
+        let group = GROUP.to_owned();
+        let reset = vec![TARGET.to_owned()];
         let leave = QueueRequest::Configure { group, set: Vec::new(), reset, only_new: false };
         let check_refused = async || {
             let refusal =
                 cluster.broker(0).call(Request::Queues(leave.clone()), Bytes::new()).await.unwrap_err();
             assert!(refusal.to_string().contains("may have the only copies"), "{refusal}");
         };
+
         check_refused().await;
-        let (offsets, action) = (vec![Offset(0), Offset(1)], DeadLetterAction::Retry);
+        let offsets = vec![Offset(0), Offset(1)];
+        let action = DeadLetterAction::Retry;
         cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
         for _ in 0..2 {
             check_refused().await;
@@ -409,6 +433,7 @@ fn retention_of_finished_records_spares_a_dead_letter_channel() {
             check_refused().await;
             cluster.acknowledge(log, &job, AcknowledgeType::Accept).await;
         }
+
         cluster.ask_queues(leave).await;
         cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
     });
@@ -451,16 +476,20 @@ fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
             cluster.channel_with(LETTERS, &[UNUSED]).await;
             cluster.subscribe("delayed").await;
             cluster.subscribe("failed").await;
+
             let due = cluster.node(0).append_time().get() + 3_600_000;
             cluster.add_job(delayed, b"later", (DELIVER_AT, &due.to_string())).await;
             cluster.add_job(failed, b"bad", ("kind", "bad")).await;
             cluster.acknowledge(failed.1, &cluster.take_job(failed).await, AcknowledgeType::Reject).await;
             cluster.wait_for_letter(failed).await;
+
             // It has a queue too, but no job.
             cluster.channel_with("idle", &[UNUSED]).await;
             cluster.subscribe("idle").await;
+
             // From now on, only the letter keeps its channel.
-            let (group, reset) = (GROUP.to_owned(), vec![TARGET.to_owned()]);
+            let group = GROUP.to_owned();
+            let reset = vec![TARGET.to_owned()];
             cluster
                 .ask_queues(QueueRequest::Configure { group, set: Vec::new(), reset, only_new: false })
                 .await;
@@ -470,6 +499,7 @@ fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
                 .throughout(Duration::from_secs(295), "the limit is not reached", |_| exists("idle"))
                 .await;
             cluster.wait("the idle channel is deleted", |_| !exists("idle")).await;
+
             let is_as_expected =
                 |_: &Cluster| ["delayed", "failed", LETTERS].map(exists) == [defect.is_none(); 3];
             cluster.wait("only the defect deletes the others", is_as_expected).await;
@@ -489,7 +519,8 @@ impl Cluster {
     /// Waits until two groups have different leaders, which no balancing moves any more.
     async fn wait_for_two_leaders(&self, groups: [GroupId; 2]) {
         let leaders = || groups.map(|group| self.node(0).leader(group));
-        let (deadline, mut before) = (self.now() + TIMEOUT, [None; 2]);
+        let deadline = self.now() + TIMEOUT;
+        let mut before = [None; 2];
         while std::mem::replace(&mut before, leaders()) != before || before[0] == before[1] {
             assert!(self.now() < deadline, "the groups {groups:?} have the leaders {before:?}");
             self.pause(Duration::from_secs(10)).await;
@@ -503,11 +534,13 @@ impl Cluster {
         let set = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let group = GROUP.to_owned();
         self.ask_queues(QueueRequest::Configure { group, set, reset: Vec::new(), only_new: false }).await;
+
         for (name, place) in ["one", "other"].into_iter().zip(places) {
             self.subscribe(name).await;
             self.add_job(place, b"first", ("kind", "any")).await;
             self.add_job(place, b"second", ("kind", "any")).await;
         }
+
         self.wait_for_two_leaders(places.map(|(group, _)| group)).await;
         let sessions = places.map(|(group, log)| Session::open(self.leading_broker(group).unwrap(), log));
         assert_ne!(sessions[0].broker.node(), sessions[1].broker.node());
@@ -530,6 +563,7 @@ fn a_last_attempt_is_alone_among_the_records_of_all_nodes() {
         other.acknowledge(0, AcknowledgeType::Accept).await;
         assert_eq!(other.take().await, None, "the last attempt would never find the member free");
         assert_eq!(one.take().await, Some(0));
+
         cluster.pause(Duration::from_secs(10)).await;
         assert_eq!(other.take().await, None, "the member holds a last attempt");
         one.acknowledge(0, AcknowledgeType::Accept).await;
@@ -561,7 +595,8 @@ fn a_lock_at_a_former_leader_holds_no_last_attempt_back() {
     Cluster::with_two_leaders().play(async |cluster| {
         let [one, other] = cluster.begin_two_sessions(&[(ATTEMPTS, "2"), ("share.order", "key")]).await;
         assert_eq!((one.take().await, other.take().await), (Some(0), Some(0)));
-        let (from, group) = (other.broker.node(), other.group(cluster));
+        let from = other.broker.node();
+        let group = other.group(cluster);
         one.acknowledge(0, RELEASE).await;
 
         cluster.node(from.get()).transfer(group, Some(one.broker.node()), TIMEOUT).await.unwrap();
@@ -581,12 +616,14 @@ fn a_failing_queue_with_a_last_attempt_holds_no_other_one_back() {
         cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(30_000));
         cluster.wait("all disks are full", |cluster| cluster.full_disks() == 3).await;
         for session in [&one, &other] {
-            let (here, group) = (session.broker.node(), session.group(cluster));
+            let here = session.broker.node();
+            let group = session.group(cluster);
             cluster.retried(async || match cluster.node(0).leader(group).ok_or(None)? {
                 leader if leader == here => Ok(()),
                 leader => Err(cluster.node(leader.get()).transfer(group, Some(here), TIMEOUT).await.err()),
             }).await;
         }
+
         assert_eq!(cluster.retried(async || one.try_take().await).await, Some(0));
         let disk = &cluster.nodes[usize::try_from(one.broker.node().get()).unwrap()].disk;
         disk.set_free_bytes(0);
@@ -602,6 +639,7 @@ fn a_failing_queue_with_a_last_attempt_holds_no_other_one_back() {
                 cluster.pause(Duration::from_micros(10)).await;
             }
         };
+
         tokio::select! {
             biased;
             () = fetching => {}
@@ -633,7 +671,8 @@ impl Session {
     }
 
     async fn try_take(&self) -> Result<Option<u64>, BrokerError> {
-        let (queues, wait) = (self.broker.queues(), Duration::from_secs(30));
+        let queues = self.broker.queues();
+        let wait = Duration::from_secs(30);
         let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait, asks_in_turn: false };
         let taken =
             queues.take(GROUP, &self.worker, &[self.log], limits, queues.pending(), &mut Unlimited).await;

@@ -58,8 +58,8 @@ async fn begin(cluster: &mut Cluster) -> (GroupId, LogId) {
 }
 
 fn watch(cluster: &Cluster, number: usize) {
-    let (broker, process) =
-        (cluster.broker(number), &cluster.nodes[number].running.as_ref().unwrap().process);
+    let broker = cluster.broker(number);
+    let process = &cluster.nodes[number].running.as_ref().unwrap().process;
     process.spawn(Box::pin(async move { broker.monitoring().watch_health().await }));
 }
 
@@ -80,7 +80,8 @@ fn a_forgotten_pause_is_named_and_the_moves_after_it_raise_no_alarm() {
         assert_eq!(plan(cluster).await.nodes[3].partitions_stored, 0);
 
         ask(cluster, BalanceRequest::Pause { paused: false }).await.unwrap();
-        let (deadline, groups) = (cluster.now() + 2 * TIMEOUT, cluster.node(0).catalogue().groups().count());
+        let deadline = cluster.now() + 2 * TIMEOUT;
+        let groups = cluster.node(0).catalogue().groups().count();
         while plan(cluster).await.state != BalanceState::Balanced {
             for _ in 0..20 {
                 let verdict =
@@ -91,6 +92,7 @@ fn a_forgotten_pause_is_named_and_the_moves_after_it_raise_no_alarm() {
             }
             assert!(cluster.now() < deadline, "{:#?}", plan(cluster).await);
         }
+
         assert!(cluster.node(0).catalogue().groups().count() > groups, "no group has split");
         let nodes = plan(cluster).await.nodes;
         assert!(nodes.iter().all(|node| (4..=8).contains(&node.partitions_led)), "{nodes:?}");
@@ -109,6 +111,7 @@ fn a_copy_that_never_completes_is_named_and_is_not_in_sync() {
         add_fourth_node(cluster).await;
         let fault = Fault::next(Operation::Create, Failure::NoHandles).on_path("staging");
         cluster.nodes[3].disk.inject(Fault { lasting: Lasting::Always, ..fault });
+
         let replica = cluster.node(2).status(group).unwrap().replica;
         cluster
             .submit(GroupId::META, Command::Meta(MetaCommand::MoveReplica { group, replica, to: NodeId(3) }))
@@ -133,6 +136,7 @@ fn a_child_that_cannot_start_is_excused_only_for_seconds() {
         for node in &cluster.nodes {
             cluster.processes.hang(node.running.as_ref().unwrap().process.number, "checkpointer", 90_000_000);
         }
+
         let child = cluster.plan_split_of(&[log]).await;
         cluster
             .wait("the split is reported", |cluster| cluster.node(2).catalogue().awaits_first_leader(child))
@@ -153,13 +157,15 @@ fn a_child_that_cannot_start_is_excused_only_for_seconds() {
 fn a_partition_with_all_the_load_is_named() {
     let mut cluster = Cluster::new(4).with_ordered_messages();
     let pace = &mut cluster.settings.scaling.pace;
-    (pace.bytes_per_second_min, pace.window) = (10, Duration::from_secs(8));
+    pace.bytes_per_second_min = 10;
+    pace.window = Duration::from_secs(8);
     cluster.play(async |cluster| {
         let (group, log) = begin(cluster).await;
         for value in 0..150 {
             cluster.append(group, log, value).await;
             cluster.pause(Duration::from_millis(200)).await;
         }
+
         let health = cluster.verdict(2, &[FindingKind::HotPartition]).await;
         assert_eq!(
             (health.level, health.findings[0].affected.to_string().as_str()),
@@ -173,8 +179,8 @@ fn a_partition_with_all_the_load_is_named() {
 fn each_request_about_the_balance_needs_a_permission() {
     Cluster::new(5).with_ordered_messages().play(async |cluster| {
         cluster.begin_settled().await;
-        let (eve, channel) =
-            (cluster.broker(0).serve_as(Principal::User("eve".to_owned())), || "orders".to_owned());
+        let eve = cluster.broker(0).serve_as(Principal::User("eve".to_owned()));
+        let channel = || "orders".to_owned();
         for request in [
             BalanceRequest::Plan,
             BalanceRequest::Loads,

@@ -82,6 +82,7 @@ fn tombstones_stay_for_the_set_time_also_if_a_goal_has_outlived_its_policy() {
         let goal = CompactionGoal { keys: Offset(3), tombstones: Offset(3) };
         let compact = Command::Log { log, command: LogCommand::Compact { goal } };
         cluster.done(group, compact, |outcome| *outcome == Outcome::CompactionGoalSet(goal)).await;
+
         let finished = |cluster: &Cluster| {
             let readers = cluster.handles().into_iter().filter_map(|node| node.reader(log));
             readers.filter(|reader| reader.compacted().has_reached(goal)).count()
@@ -99,6 +100,7 @@ fn replicas_have_equal_segments_after_changes_of_their_size() {
         cluster.settings.archived_beyond = None;
         let (group, log) = cluster.begin().await;
         cluster.kill(2);
+
         let mut end = 3;
         // 80 frames have about 10,000 bytes.
         for (bytes, segments) in [(4_096_u32, 3), (1 << 20, 3), (5_000, 6)] {
@@ -106,15 +108,18 @@ fn replicas_have_equal_segments_after_changes_of_their_size() {
             let change = ChannelChange::Settings { set, reset: Vec::new() };
             let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
             cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+
             let size = |cluster: &Cluster| cluster.node(1).reader(log).map(|reader| reader.segment_bytes());
             cluster.wait("the log has the size", |cluster| size(cluster) == Some(bytes.into())).await;
             for value in 0..80 {
                 cluster.append(group, log, value).await;
             }
+
             end += 80;
             cluster.kill(1);
             cluster.start(1).await;
             cluster.wait_for_records(log, end).await;
+
             let files = cluster.nodes[0].disk.files();
             assert_eq!(
                 files.iter().filter(|path| path.starts_with("/data/logs")).count(),
@@ -122,6 +127,7 @@ fn replicas_have_equal_segments_after_changes_of_their_size() {
                 "{bytes}"
             );
         }
+
         cluster.start(2).await;
         cluster.wait_for_records(log, end).await;
         let of_logs = |node: &SimNode| node.disk.fingerprint_of(&|path| path.starts_with("/data/logs"));

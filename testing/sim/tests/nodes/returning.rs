@@ -36,11 +36,13 @@ impl Cluster {
         if old == Old::Kept {
             self.settings.reserve_bytes = LARGE_RESERVE_BYTES;
         }
+
         let (group, old_log) = self.begin().await;
         if old != Old::TrimmedInActiveSegment {
             let command = LogCommand::SetSegmentBytes { bytes: 64 << 10 };
             self.done(group, Command::Log { log: old_log, command }, |_| true).await;
         }
+
         self.fill(group, old_log).await;
         // The raft log may only refer to this batch.
         self.append_two_kib(group, old_log).await;
@@ -52,6 +54,7 @@ impl Cluster {
             Old::Trimmed | Old::TrimmedInActiveSegment => self.replace_records(group, new_log).await,
             Old::Deleted | Old::Kept => self.fill(group, new_log).await,
         }
+
         self.start_without_links(old_log).await;
         self.nodes[2].disk.set_free_bytes(if old == Old::Kept { 0 } else { HALF_BYTES });
         (group, old_log, new_log)
@@ -59,8 +62,10 @@ impl Cluster {
 
     pub(crate) const fn prepare_small_disks(&mut self) {
         let settings = &mut self.settings;
-        (settings.archived_beyond, settings.checkpoint_bytes) = (None, 8 << 10);
-        (settings.write_ahead_bytes, settings.reserve_bytes) = (Some(1), SMALL_RESERVE_BYTES);
+        settings.archived_beyond = None;
+        settings.checkpoint_bytes = 8 << 10;
+        settings.write_ahead_bytes = Some(1);
+        settings.reserve_bytes = SMALL_RESERVE_BYTES;
     }
 
     /// Appends the records, and waits until both checkpoints cover them.
@@ -96,7 +101,8 @@ impl Cluster {
 
     /// Creates a channel with a log in each group, and returns that of `group`.
     pub(crate) async fn create_log_in(&self, group: GroupId) -> LogId {
-        let (name, uuid) = ("history".to_owned(), ChannelUuid(2));
+        let name = "history".to_owned();
+        let uuid = ChannelUuid(2);
         let new = NewChannel { name, uuid, partitions: 6, replicas: None, segment_bytes: 64 << 10 };
         self.done(GroupId::META, Command::Meta(MetaCommand::create(vec![new])), |_| true).await;
         self.wait("node 0 knows it", |cluster| cluster.node(0).catalogue().channel("history").is_some())
@@ -119,7 +125,8 @@ impl Cluster {
 
     /// Whether node 2 has the log open, and cannot read a record in the middle of the old ones.
     pub(crate) fn has_dropped_old_records(&self, log: LogId) -> bool {
-        let (reader, middle) = (self.node(2).reader(log), Offset(RECORDS / 2));
+        let reader = self.node(2).reader(log);
+        let middle = Offset(RECORDS / 2);
         reader.is_some_and(|reader| reader.start() < middle && reader.read(middle, 1).is_err())
     }
 
@@ -147,11 +154,14 @@ fn cut_power_at_each_step(old: Old) -> u32 {
         assert!(cluster.node(2).metrics().snapshots_installed.get() > 0);
         returned = Some(cluster.nodes[2].disk.changes() - before);
     });
-    let (steps, mut starts_without_records) = (returned.unwrap(), 0);
+
+    let steps = returned.unwrap();
+    let mut starts_without_records = 0;
     for step in (0..steps).step_by(sized(usize::try_from(steps / 5).unwrap(), 1)) {
         Cluster::new(1).with_ordered_messages().play(async |cluster| {
             let (group, old_log, log) = cluster.return_to_small_disk(old).await;
-            let (replica, disk) = (cluster.running_replica(2, group), cluster.nodes[2].disk.clone());
+            let replica = cluster.running_replica(2, group);
+            let disk = cluster.nodes[2].disk.clone();
             disk.stop_at(disk.changes() + step);
             cluster.links.join();
             cluster.wait("the machine stops", |_| disk.is_stopped()).await;
@@ -162,6 +172,7 @@ fn cut_power_at_each_step(old: Old) -> u32 {
             cluster.start(2).await;
             cluster.wait("the replica runs", |cluster| cluster.running_replica(2, group) == replica).await;
             starts_without_records += u32::from(cluster.has_dropped_old_records(old_log));
+
             let damage = cluster.node(2).reader(old_log).map(|reader| reader.file_damage());
             assert_eq!(damage.unwrap_or_default(), [], "step {step}");
             assert_eq!(cluster.node(2).metrics().recovered().damaged_offsets, 0, "step {step}");
@@ -206,12 +217,14 @@ fn a_snapshot_that_would_exhaust_the_disk_waits_for_space() {
         let (group, _, log) = cluster.return_to_small_disk(Old::Trimmed).await;
         cluster.fill(group, log).await;
         cluster.links.join();
+
         let has_staged = |cluster: &Cluster| {
             let is_staged = |path: &PathBuf| {
                 path.starts_with("/data/staging") && path.extension() == Some("part".as_ref())
             };
             cluster.nodes[2].disk.files().iter().any(is_staged)
         };
+
         let waits = |cluster: &Cluster| !has_staged(cluster) && !cluster.has_caught_up(log);
         cluster.throughout(Duration::from_secs(20), "node 2 fetches no segment", waits).await;
         assert!(cluster.has_dropped_old_records(log));

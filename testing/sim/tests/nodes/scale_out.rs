@@ -44,7 +44,8 @@ impl Throttle {
     }
 
     fn update(&mut self, processes: &Processes<Report>) {
-        let (now, written) = (processes.now(), self.disk.written_bytes());
+        let now = processes.now();
+        let written = self.disk.written_bytes();
         self.busy_until = self.busy_until.max(now).after((written - self.counted) * MICROS_PER_BYTE);
         self.counted = written;
         processes.hang(self.process, "log-writer", self.busy_until.0 - now.0);
@@ -57,22 +58,29 @@ async fn produce(cluster: &Cluster) {
     for _ in 0..BATCH_RECORDS {
         assert_eq!(builder.push(TimestampMs(1), None, Some(&[7; 100]), &[]).unwrap(), Pushed::Taken);
     }
-    let (records, nodes) = (builder.build(None).unwrap().into_bytes(), cluster.handles());
+
+    let records = builder.build(None).unwrap().into_bytes();
+    let nodes = cluster.handles();
     let pipelines: Vec<_> =
         (0..nodes.len()).map(|number| cluster.broker(number).records().pipeline()).collect();
     let logs: Vec<_> = cluster.node(0).catalogue().channel(TOPIC).unwrap().logs().collect();
-    let (mut waiting, mut last) = (VecDeque::new(), Offset::ZERO);
+    let mut waiting = VecDeque::new();
+    let mut last = Offset::ZERO;
     let mut unsent = (0..ROUNDS).flat_map(|_| &logs);
+
     loop {
         for (log, group) in unsent.by_ref().take(IN_FLIGHT - waiting.len()) {
             let leader = nodes.iter().find_map(|node| node.leader(*group)).unwrap();
-            let (channel, partition) = (ChannelRef::Name(TOPIC), log.partition.get().cast_signed());
+            let channel = ChannelRef::Name(TOPIC);
+            let partition = log.partition.get().cast_signed();
             let batches = vec![PartitionBatch::new(channel, partition, records.clone())];
             waiting.push_back(pipelines[narrow(leader.get())].produce(None, batches, TIMEOUT).await);
         }
+
         let Some(answer) = waiting.pop_front() else { break };
         last = answer.await.remove(0).result.unwrap().unwrap().last_offset;
     }
+
     let copies =
         |log| nodes.iter().filter_map(|node| node.reader(log)).filter(|reader| reader.end() > last).count();
     cluster.wait("three nodes have each record", |_| logs.iter().all(|(log, _)| copies(*log) == 3)).await;
@@ -81,19 +89,23 @@ async fn produce(cluster: &Cluster) {
 /// Returns the records per second, and the percentage of the time in which the disk of node 0 was busy.
 async fn measure(cluster: &Cluster) -> (u64, u64) {
     let mut disks: Vec<_> = cluster.nodes.iter().filter_map(Throttle::of).collect();
-    let (start, before, mut producing) = (cluster.processes.now(), disks[0].counted, pin!(produce(cluster)));
+    let start = cluster.processes.now();
+    let before = disks[0].counted;
+    let mut producing = pin!(produce(cluster));
     poll_fn(|context| {
         disks.iter_mut().for_each(|disk| disk.update(&cluster.processes));
         producing.as_mut().poll(context)
     })
     .await;
+
     let micros = disks.iter().map(|disk| disk.busy_until.0).max().unwrap() - start.0;
     let busy_micros = (disks[0].counted - before) * MICROS_PER_BYTE;
     (u64::from(PARTITIONS * ROUNDS * BATCH_RECORDS) * 1_000_000 / micros, 100 * busy_micros / micros)
 }
 
 async fn wait_for_balance(cluster: &Cluster) {
-    let (deadline, nodes) = (cluster.now() + 5 * TIMEOUT, cluster.handles());
+    let deadline = cluster.now() + 5 * TIMEOUT;
+    let nodes = cluster.handles();
     loop {
         cluster.pause(Duration::from_secs(3)).await;
         let serves =
@@ -101,7 +113,9 @@ async fn wait_for_balance(cluster: &Cluster) {
         let Some(leader) = nodes.iter().find(|node| serves(node.identity().node, GroupId::META)) else {
             continue;
         };
-        let (moves, catalogue) = (leader.coming_moves().await.unwrap(), leader.catalogue());
+        let moves = leader.coming_moves().await.unwrap();
+        let catalogue = leader.catalogue();
+
         if moves.is_empty() && preferred_leaders(&catalogue).iter().all(|(group, node)| serves(*node, *group))
         {
             return;
@@ -120,13 +134,19 @@ fn nine_nodes_take_at_least_2_4_times_the_records_of_three() {
     let mut cluster = Cluster::new(1).with_ordered_messages();
     let settings = &mut cluster.settings;
     // As on a server.
-    (settings.data_groups, settings.checkpoint_bytes, settings.checkpoint_micros) = (4, 64 << 20, 30_000_000);
-    (settings.purge_bytes, settings.scrub_micros, settings.zones) = (1 << 30, 86_400_000_000, "-");
-    (settings.write_ahead_bytes, settings.archived_beyond) = (None, None);
+    settings.data_groups = 4;
+    settings.checkpoint_bytes = 64 << 20;
+    settings.checkpoint_micros = 30_000_000;
+    settings.purge_bytes = 1 << 30;
+    settings.scrub_micros = 86_400_000_000;
+    settings.zones = "-";
+    settings.write_ahead_bytes = None;
+    settings.archived_beyond = None;
     cluster.play(async |cluster| {
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         pause_balancing(cluster, false).await;
         let new = protocol::NewChannel {
             name: TOPIC.to_owned(),
@@ -134,6 +154,7 @@ fn nine_nodes_take_at_least_2_4_times_the_records_of_three() {
             replicas: None,
             segment_bytes: None,
         };
+
         cluster.retried(async || cluster.broker(0).channels().create_channel(new.clone()).await).await;
         wait_for_balance(cluster).await;
         let (on_three, busy) = measure(cluster).await;
@@ -143,6 +164,7 @@ fn nine_nodes_take_at_least_2_4_times_the_records_of_three() {
             cluster.nodes.push(SimNode::new(NodeId(number), SimDisk::new(number), Start::Join));
             cluster.start(number).await;
         }
+
         let has_joined = |node: &NodeHandle| {
             node.catalogue().members().filter(|(_, member)| member.takes_part()).count() == 9
         };

@@ -50,6 +50,7 @@ impl Cluster {
                 process: process.clone(),
                 trouble: Trouble::SlowAnswer(Mutex::new(delay)),
             };
+
             let client =
                 AdminClient::new(Arc::new(link), Arc::new(process.clone()), Arc::new(process.clone()));
             let date = |time: TimestampMs| format!("{:015}", time.get());
@@ -92,6 +93,7 @@ fn each_interval_gets_one_backup_also_after_a_failover() {
         cluster.wait("the leader catches up", |cluster| !cluster.complete_backups().is_empty()).await;
         cluster.kill(0);
         cluster.append(group, log, 3).await;
+
         let before = cluster.complete_backups().len();
         cluster.pause(EVERY + Duration::from_secs(20)).await;
         let names = cluster.complete_backups();
@@ -109,6 +111,7 @@ fn a_missed_backup_is_a_finding_until_the_cluster_has_caught_up() {
         cluster.follow_schedule();
         cluster.wait("the first backup is there", |cluster| !cluster.complete_backups().is_empty()).await;
         cluster.pause(Duration::from_secs(1)).await;
+
         let store = cluster.store.clone().unwrap();
         store.fall_silent();
         cluster.pause(2 * EVERY + Duration::from_secs(20)).await;
@@ -176,6 +179,7 @@ fn a_shorter_interval_makes_no_backup_of_the_past_missing() {
             cluster.start(number).await;
             cluster.settle(group).await;
         }
+
         cluster.follow_slow_schedule(Duration::from_secs(80));
         for _ in 0..20 {
             cluster.pause(Duration::from_secs(5)).await;
@@ -263,6 +267,7 @@ fn records_despite(trouble: Trouble) -> usize {
         let (group, _) = cluster.begin().await;
         cluster.pause(Duration::from_secs(5)).await;
         cluster.settle(group).await;
+
         let process = cluster.test.clone();
         let link = Arc::new(Link {
             broker: cluster.broker(0),
@@ -270,6 +275,7 @@ fn records_despite(trouble: Trouble) -> usize {
             process: process.clone(),
             trouble,
         });
+
         let client =
             AdminClient::new(Arc::<Link>::clone(&link), Arc::new(process.clone()), Arc::new(process));
         let name = "nightly".to_owned();

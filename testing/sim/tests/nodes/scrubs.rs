@@ -63,10 +63,12 @@ fn damage_in_an_old_segment_that_nobody_reads_is_repaired() {
         cluster.wait("the segment is as before", |cluster| content(cluster, &segment) == whole).await;
         // A scrub rests before it counts what it has found, so the repair may be faster.
         cluster.wait("the damage is counted", |cluster| damage_found(cluster) > 0).await;
+
         let scrubbed = || cluster.node(DAMAGED).metrics().scrubbed_bytes.get();
         let one_more_pass = scrubbed() + u64::try_from(whole.len()).unwrap();
         cluster.wait("the scrubs continue", |_| scrubbed() > one_more_pass).await;
         assert_eq!(cluster.read_values(DAMAGED, log).await, Vec::from_iter(0..60));
+
         let event = || {
             let (events, _) = cluster.node(0).catalogue().events(None, 1000);
             let mut texts = events.into_iter().map(|event| event.text);
@@ -87,6 +89,7 @@ fn damage_before_the_log_start_is_repaired_while_its_segment_is_kept() {
         let segment = seal_first_segment(cluster, group, log).await;
         let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(2) } };
         cluster.done(group, trim, |outcome| matches!(outcome, Outcome::LogStartSet { .. })).await;
+
         let start = || cluster.node(DAMAGED).reader(log).map(|reader| reader.start());
         cluster.wait("the log is trimmed", |_| start() == Some(Offset(2))).await;
         let whole = content(cluster, &segment);
@@ -105,6 +108,7 @@ fn a_damaged_checkpoint_of_an_idle_group_is_written_again() {
         cluster.settle(group).await;
         cluster.done(group, Command::Checkpoint, |_| true).await;
         cluster.settle(group).await;
+
         let dir = Path::new(DATA).join("checkpoints").join(group.to_string());
         let is_checkpoint = |path: &PathBuf| {
             path.starts_with(&dir) && path.extension().is_some_and(|ending| ending == "ckpt")
@@ -113,6 +117,7 @@ fn a_damaged_checkpoint_of_an_idle_group_is_written_again() {
         let valid = || Checkpoint::decode(&Bytes::from(content(cluster, &newest()))).ok();
         let has_log =
             |checkpoint: &Checkpoint| checkpoint.logs.iter().any(|held| held.state.end == Offset(3));
+
         cluster.wait("a checkpoint has the records", |_| valid().as_ref().is_some_and(has_log)).await;
         disk(cluster).flip_bit(&newest(), Position(40), 0).unwrap();
         assert_eq!(valid(), None);
@@ -138,6 +143,7 @@ fn a_restarted_node_knows_when_its_data_was_verified() {
         for node in &cluster.nodes {
             node.ahead_ms.store(DAY_SECONDS.cast_signed() * 1_000, Ordering::Relaxed);
         }
+
         cluster.start(DAMAGED).await;
         cluster.wait("its data is a day older", |cluster| age(cluster) >= DAY_SECONDS).await;
         cluster.wait("it has verified all of it again", |cluster| age(cluster) < DAY_SECONDS).await;

@@ -10,7 +10,8 @@ use tidelog_testkit::sized;
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     for &seed in sized(&[6][..], &[3, 6, 10]) {
-        let (first, second) = (play(seed, None, true), play(seed, None, true));
+        let first = play(seed, None, true);
+        let second = play(seed, None, true);
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
         assert_eq!(first.lines, second.lines, "seed {seed}");
         assert_eq!(first.counts, second.counts, "seed {seed}");
@@ -24,7 +25,9 @@ fn runs_are_not_empty_and_their_summary_counts_what_has_happened() {
     let summary = play_all(&(1..=seeds), None, None, 2);
     assert_eq!((summary.played, summary.violations.first_key_value()), (seeds, None));
     assert_eq!(summary.encrypted, seeds / 2);
-    let (acknowledged, crashes) = (summary.coverage.of(Seen::Acknowledged), summary.crashes);
+
+    let acknowledged = summary.coverage.of(Seen::Acknowledged);
+    let crashes = summary.crashes;
     assert!(
         acknowledged > sized(125, 500) && crashes > sized(5, 20),
         "{acknowledged} acknowledged, {crashes} crashes"

@@ -21,12 +21,15 @@ fn slow_disks_on_all_nodes_slow_a_producer_down_and_cause_no_error() {
             cluster.processes.slow_disk(node.running.as_ref().unwrap().process.number, 60_000_000);
         }
 
-        let (pipeline, mut answers) = (cluster.broker(1).records().pipeline(), Vec::new());
+        let pipeline = cluster.broker(1).records().pipeline();
+        let mut answers = Vec::new();
         for value in 0..REQUESTS {
-            let (channel, records) = (ChannelRef::Name("orders"), batch(value));
+            let channel = ChannelRef::Name("orders");
+            let records = batch(value);
             let batches = vec![PartitionBatch::new(channel, 0, records)];
             answers.push(pipeline.produce(None, batches, TIMEOUT).await);
         }
+
         let waiting = u64::try_from(cluster.node(1).waiting()).unwrap();
         assert!(waiting < REQUESTS, "the last request has waited for no outcome");
 

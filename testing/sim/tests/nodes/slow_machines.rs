@@ -109,6 +109,7 @@ fn one_starved_node_keeps_its_leadership() {
         let leader = cluster.nodes[1].running.as_ref().unwrap().process.number;
         let mut chance = Chance::new(1);
         let terms = cluster.terms(group);
+
         // A hibernated group has no timer that could expire during the first pauses.
         let busy_from = cluster.now() + 2 * LEARNING;
         while cluster.now() < busy_from + TIMEOUT {
@@ -118,6 +119,7 @@ fn one_starved_node_keeps_its_leadership() {
             cluster.processes.pause(leader, 800_000);
             cluster.pause(Duration::from_millis(chance.between(900, 1_800))).await;
         }
+
         assert_eq!(cluster.terms(group), terms);
         assert_eq!(cluster.node(0).leader(group), Some(NodeId(1)));
     });
@@ -137,6 +139,7 @@ fn a_removed_permission_ends_in_time_although_the_timeouts_are_long() {
                 effect: Effect::Allow,
                 from: None,
             };
+
             let change = async |number, request: AccessRequest| {
                 let deadline = cluster.now() + TIMEOUT;
                 while cluster
@@ -149,6 +152,7 @@ fn a_removed_permission_ends_in_time_although_the_timeouts_are_long() {
                     cluster.pause(Duration::from_millis(100)).await;
                 }
             };
+
             let may_read = |number| {
                 let ann = cluster.broker(number).serve_from(Principal::User("ann".to_owned()), None);
                 ann.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).is_ok()
@@ -158,6 +162,7 @@ fn a_removed_permission_ends_in_time_although_the_timeouts_are_long() {
             cluster.pause(LEARNING).await;
             cluster.time_to_append(group, log).await;
             cluster.wait("all nodes allow it", |_| (0..3).all(may_read)).await;
+
             let leader = cluster.node(2).leader(GroupId::META).unwrap().get();
             assert!(cluster.election_seconds(leader) > 4.0 * FAST_SECONDS, "{slowness:?}");
 
@@ -165,6 +170,7 @@ fn a_removed_permission_ends_in_time_although_the_timeouts_are_long() {
             others.into_iter().for_each(|other| cluster.cut(leader, other));
             let others = others.map(|number| usize::try_from(number).unwrap());
             let leader = usize::try_from(leader).unwrap();
+
             // The others could remove it at any moment from now on.
             let stale = async {
                 cluster.pause(Duration::from_secs(10)).await;

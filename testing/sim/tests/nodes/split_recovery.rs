@@ -161,7 +161,8 @@ impl Image {
     /// Starts the node twice. Each time it has all records and takes more, and in the end one group has the moved log. Returns
     /// the cursor of that.
     fn run(&self, number: u64) -> Option<Offset> {
-        let (mut cluster, mut cursor) = (Cluster::new(1), None);
+        let mut cluster = Cluster::new(1);
+        let mut cursor = None;
         cluster.insert_image(number, self);
         cluster.play(async |cluster| {
             for end in [self.end, self.end + 1] {
@@ -212,20 +213,23 @@ impl Cluster {
 
     fn insert_image(&mut self, number: u64, image: &Image) {
         let node = &mut self.nodes[usize::try_from(number).unwrap()];
-        (node.disk, node.start, node.sessions) = (image.disk.fork(), Start::Resume, 10);
+        node.disk = image.disk.fork();
+        node.start = Start::Resume;
+        node.sessions = 10;
     }
 
     /// Waits until all groups of a node run. The moved log then has `end` records, and both logs take another one.
     async fn expect_moved_end(&self, number: u64, what: &str, end: u64) {
         let node = self.node(number);
         let is_ready = |_: &Self| {
-            let (catalogue, is_current) = (node.catalogue(), |group| {
-                node.status(group).is_some_and(|now| now.leader.is_some() && now.applied == now.last)
-            });
+            let catalogue = node.catalogue();
+            let is_current =
+                |group| node.status(group).is_some_and(|now| now.leader.is_some() && now.applied == now.last);
             catalogue.groups().all(|(group, _)| is_current(group) && !catalogue.is_splitting(group))
                 && node.readers().splits(PARENT).is_some() == catalogue.group(CHILD).is_some()
                 && node.reader(MOVED).is_some_and(|reader| reader.end() == Offset(end))
         };
+
         self.wait(what, is_ready).await;
         node.reader(MOVED).unwrap().verify(Offset::ZERO, u64::MAX).unwrap();
         assert!(node.reader(KEPT).unwrap().end() >= Offset(2), "{what}");
@@ -252,6 +256,7 @@ impl Cluster {
         for number in (0..).take(self.nodes.len()) {
             self.start(number).await;
         }
+
         let new = NewChannel {
             name: "orders".to_owned(),
             uuid: ChannelUuid(1),
@@ -259,6 +264,7 @@ impl Cluster {
             replicas: None,
             segment_bytes: 1 << 20,
         };
+
         self.done(GroupId::META, Command::Meta(MetaCommand::create(vec![new])), |_| true).await;
         self.stop_balancing().await;
         for group in [GroupId(2), GroupId(3)] {
@@ -269,6 +275,7 @@ impl Cluster {
             })
             .await;
         }
+
         let is_ready = |node: &NodeHandle| {
             let catalogue = node.catalogue();
             node.readers().apply_version(PARENT) == TEST_APPLY_VERSION
@@ -276,6 +283,7 @@ impl Cluster {
                 && catalogue.channel("orders").is_some_and(|channel| channel.state == ChannelState::Active)
                 && catalogue.groups().all(|(_, placement)| tidelog_node::placement::is_settled(placement))
         };
+
         self.wait("the channel is ready", |cluster| cluster.handles().iter().all(is_ready)).await;
         for log in [KEPT, KEPT, MOVED] {
             self.append(PARENT, log, 0).await;
@@ -290,6 +298,7 @@ impl Cluster {
         self.wait_for_records(MOVED, end).await;
         // A node publishes its status with a delay.
         self.pause(Duration::from_secs(1)).await;
+
         let statuses = self.node(0).group_status();
         self.node(0).request_checkpoints();
         let are_written = |cluster: &Self| {
@@ -306,13 +315,16 @@ impl Cluster {
         self.hang_checkpoints(&[0]);
         self.append(PARENT, MOVED, 2).await;
         assert_eq!(self.plan_split_of(&[MOVED]).await, CHILD);
+
         self.wait("the split is reported", |cluster| cluster.node(0).catalogue().group(CHILD).is_some())
             .await;
         // With these entries, the raft logs store that the earlier ones are committed.
         self.stop_balancing().await;
         self.append(PARENT, KEPT, 2).await;
         self.wait_for_records(KEPT, 3).await;
-        let (logged, unstarted) = (self.image(0, "logged", 3), self.image(0, "unstarted", 3));
+
+        let logged = self.image(0, "logged", 3);
+        let unstarted = self.image(0, "unstarted", 3);
         // That applies the committed entries, and takes checkpoints.
         let unstarted =
             unstarted.after(|storage, dir| drop(majority::replica_evidence(storage, dir, NOW).unwrap()));
@@ -321,6 +333,7 @@ impl Cluster {
             [&logged, &named_twice, &unstarted].map(Image::owners),
             [vec![PARENT], vec![PARENT, CHILD], vec![CHILD]]
         );
+
         self.kill(0);
         self.start(0).await;
         self.move_cursor(CHILD, 2).await;
@@ -342,6 +355,7 @@ fn no_step_of_a_split_looks_like_a_loss() {
             let refused = unsafe_recovery::examine(storage, dir, NOW);
             assert!(matches!(refused, Err(RecoverError::NothingLost { .. })), "{}: {refused:?}", image.name);
         });
+
         let files = offline::find(image.disk.storage().as_ref(), data()).unwrap();
         assert_eq!(files.checkpoint_of(MOVED).map(|known| known.group), image.owners().pop());
         assert!(image.run(0).is_some());
@@ -351,7 +365,8 @@ fn no_step_of_a_split_looks_like_a_loss() {
 /// Regression: a child without entries lost its only checkpoint. The start saw no loss, and the node deleted the moved segments.
 #[test]
 fn a_new_child_that_loses_its_checkpoint_keeps_its_segments() {
-    let (steps, mut cluster) = (Steps::of_size(1), Cluster::new(1));
+    let steps = Steps::of_size(1);
+    let mut cluster = Cluster::new(1);
     let mut images = vec![steps.unstarted.copy("")];
     cluster.insert_image(0, &steps.unstarted);
     cluster.play(async |cluster| {
@@ -359,6 +374,7 @@ fn a_new_child_that_loses_its_checkpoint_keeps_its_segments() {
         cluster.wait("the child starts", |cluster| cluster.node(0).status(CHILD).is_some()).await;
         images.push(cluster.image(0, "started", 3));
     });
+
     let of_any_age = |image: &Image| [image.with_checkpoints(GroupId::META, &steps.before), image.copy("")];
     for image in images.iter().rev().flat_map(of_any_age) {
         image.without(&checkpoint_dir(CHILD)).run_parent(async |cluster| cluster.start(0).await);
@@ -379,7 +395,8 @@ fn it_also_keeps_them_if_its_parent_runs_only_after_a_restart() {
 /// Regression: the replica was halted for good, and the recovery said that nothing was lost.
 #[test]
 fn a_group_whose_checkpoint_files_are_all_missing_is_rebuilt() {
-    let (steps, mut cluster) = (Steps::of_size(1), Cluster::new(1));
+    let steps = Steps::of_size(1);
+    let mut cluster = Cluster::new(1);
     // The child has run, and the raft log of the parent still begins before the split.
     let mut fresh = steps.unstarted.copy("");
     cluster.insert_image(0, &fresh);
@@ -388,6 +405,7 @@ fn a_group_whose_checkpoint_files_are_all_missing_is_rebuilt() {
         cluster.append(CHILD, MOVED, 3).await;
         fresh = cluster.image(0, "fresh", 4);
     });
+
     let images = [&steps.before, &steps.done, &fresh].map(|image| (image, PARENT));
     for (image, group) in images.into_iter().chain([(&steps.done, CHILD), (&fresh, CHILD)]) {
         let image = image.without(&checkpoint_dir(group));
@@ -439,6 +457,7 @@ fn the_last_node_continues_parent_and_child_after_each_step() {
         let engine = Engine::open(Arc::clone(storage), dir, Options::new(NOW)).unwrap();
         engine.write_checkpoint(&Checkpoint { members: Members::default(), ..child }).unwrap();
     });
+
     let mixed = steps.without_raft_logs();
     for image in steps.all().into_iter().chain([&lagging, &skipped]).chain(&mixed) {
         assert_eq!(
@@ -463,6 +482,7 @@ fn a_split_that_may_be_uncommitted_is_finished() {
         assert_eq!(cluster.submit(PARENT, Command::Split(plan)).await, None);
         left = Some((leader, cluster.image(leader, "uncommitted", 3)));
     });
+
     let (leader, image) = left.unwrap();
     let image = image.recover_without((0..NODES).filter(|number| *number != leader));
     assert_eq!(image.owners(), [CHILD]);
@@ -485,6 +505,7 @@ fn a_learner_of_the_parent_continues_the_child() {
         cluster.wait_for_records(KEPT, 3).await;
         left = Some((learner, cluster.image(learner, "learner", 2)));
     });
+
     let (learner, image) = left.unwrap();
     assert_eq!(image.recover_without([1 - learner]).run(learner), Some(Offset(1)));
 }
@@ -497,6 +518,7 @@ fn a_parent_that_lags_gives_up_the_log_if_another_node_has_more_of_the_child() {
     steps.done.after(|storage, dir| evidence = majority::replica_evidence(storage, dir, NOW).unwrap());
     evidence.retain(|other| other.group == CHILD);
     evidence[0].node = NodeId(3);
+
     let lost = BTreeSet::from([NodeId(1), NodeId(2)]);
     let mut left = majority::Left::default();
     let lagging = lagging
@@ -514,13 +536,16 @@ fn a_parent_that_lags_gives_up_the_log_if_another_node_has_more_of_the_child() {
 /// Regression: a replica with a damaged raft log moved away, and its staged files stayed for ever.
 #[test]
 fn staged_files_of_a_damaged_replica_without_checkpoints_are_removed() {
-    let (steps, mut cluster) = (Steps::of_size(3), Cluster::new(1));
-    let (image, staging) = (steps.done.without(&checkpoint_dir(CHILD)), data().join("staging/4"));
+    let steps = Steps::of_size(3);
+    let mut cluster = Cluster::new(1);
+    let image = steps.done.without(&checkpoint_dir(CHILD));
+    let staging = data().join("staging/4");
     let storage = image.disk.storage();
     create_dir_durably(storage.as_ref(), data(), &staging).unwrap();
     for path in [staging.join("manifest"), data().join("raft/group-4-1")] {
         replace_file(storage.as_ref(), &path, b"x").unwrap();
     }
+
     cluster.insert_image(0, &image);
     cluster.play(async |cluster| {
         cluster.start(0).await;

@@ -28,7 +28,8 @@ const WORKERS: &str = "workers";
 impl Cluster {
     /// Plans to give `logs` of one group to a new one, and returns that.
     pub(crate) async fn plan_split_of(&self, logs: &[LogId]) -> GroupId {
-        let (group, deadline) = (group_of(self, logs[0]), self.now() + TIMEOUT);
+        let group = group_of(self, logs[0]);
+        let deadline = self.now() + TIMEOUT;
         loop {
             let known = catalogue(self);
             let planned = known.planned_split(group).filter(|plan| plan.logs.contains(&logs[0]));
@@ -36,8 +37,10 @@ impl Cluster {
             if now != group {
                 return now;
             }
+
             assert!(self.now() < deadline, "group {group} is never split");
-            let (child, replication) = (known.next_group(), known.group(group).unwrap().replication);
+            let child = known.next_group();
+            let replication = known.group(group).unwrap().replication;
             let plan = SplitPlan { child, replication, logs: logs.iter().copied().collect() };
             if self.submit(GroupId::META, Command::Meta(MetaCommand::PlanSplit { group, plan })).await
                 == Some(Outcome::Noted)
@@ -92,11 +95,13 @@ async fn create(cluster: &Cluster, partitions: u32, replicas: Option<u32>) -> Ve
 /// Plays a scenario with several data groups, in which only the test splits them.
 fn play(scenario: impl AsyncFnOnce(&mut Cluster)) {
     let mut cluster = Cluster::new(1).with_ordered_messages();
-    (cluster.settings.data_groups, cluster.settings.archived_beyond) = (2, None);
+    cluster.settings.data_groups = 2;
+    cluster.settings.archived_beyond = None;
     cluster.play(async |cluster| {
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         let pause = Command::Meta(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true }));
         cluster.done(GroupId::META, pause, |outcome| *outcome == Outcome::Noted).await;
         let preferred = tidelog_node::placement::preferred_leaders(&catalogue(cluster));
@@ -168,7 +173,8 @@ async fn write(cluster: &Cluster, id: &str, producer: ProducerEpoch, log: LogId,
 }
 
 async fn decide(cluster: &Cluster, id: &str, producer: ProducerEpoch, end: TransactionEnd) {
-    let (session, group) = (TransactionSession::default(), coordinator_of(cluster, id));
+    let session = TransactionSession::default();
+    let group = coordinator_of(cluster, id);
     cluster
         .retried(async || {
             leader(cluster, group)?.transactions().end(&session, id, producer, end, Protocol::New).await
@@ -185,11 +191,13 @@ async fn open_across_splits(cluster: &Cluster, in_coordinator: bool) -> (Produce
     for log in logs {
         write(cluster, ID, producer, log, 0).await;
     }
+
     let child = cluster.split_logs(&logs[1..]).await;
     for log in logs {
         write(cluster, ID, producer, log, 1).await;
         assert_eq!(committed(cluster, log).await, (0, 0));
     }
+
     cluster.plan_split_of(&logs[2..]).await;
     let has_split = |node: &NodeHandle| node.readers().splits(child).is_some();
     cluster.wait("the child is split", |cluster| cluster.handles().iter().any(has_split)).await;
@@ -221,8 +229,9 @@ fn the_next_coordinator_finishes_a_commit_in_the_children() {
     for in_coordinator in [false, true] {
         play(async |cluster| {
             let (producer, logs) = open_across_splits(cluster, in_coordinator).await;
-            let (id, time, coordinator) =
-                (ID.to_owned(), cluster.node(0).append_time(), coordinator_of(cluster, ID));
+            let id = ID.to_owned();
+            let time = cluster.node(0).append_time();
+            let coordinator = coordinator_of(cluster, ID);
             let end = TransactionCommand::End {
                 id,
                 producer,
@@ -231,11 +240,13 @@ fn the_next_coordinator_finishes_a_commit_in_the_children() {
                 spare: None,
                 time,
             };
+
             cluster
                 .done(coordinator, Command::Transactions(end), |outcome| {
                     matches!(outcome, Outcome::Transactional { .. })
                 })
                 .await;
+
             let failing = cluster.retried(async || leader(cluster, coordinator)).await.node();
             cluster.kill(failing.get());
             for log in logs {
@@ -253,14 +264,17 @@ fn the_next_coordinator_finishes_a_commit_in_the_children() {
 fn a_coordinator_finishes_its_own_log_that_has_joined_under_its_parent() {
     play(async |cluster| {
         let log = create(cluster, 1, None).await[0];
-        let (parent, child) = (group_of(cluster, log), cluster.split_logs(&[log]).await);
+        let parent = group_of(cluster, log);
+        let child = cluster.split_logs(&[log]).await;
         let id = (0..1000)
             .map(|number| format!("shop-{number}"))
             .find(|id| coordinator_of(cluster, id) == child)
             .unwrap();
-        let (producer, time) = (init(cluster, &id).await, cluster.node(0).append_time());
+        let producer = init(cluster, &id).await;
+        let time = cluster.node(0).append_time();
         let joined = Joined { logs: [(log, parent)].into(), ..Joined::default() };
         let join = Command::Transactions(TransactionCommand::Join { id: id.clone(), producer, joined, time });
+
         cluster.done(child, join, |outcome| matches!(outcome, Outcome::Transactional { .. })).await;
         write(cluster, &id, producer, log, 0).await;
         decide(cluster, &id, producer, Committed).await;
@@ -274,7 +288,8 @@ fn a_coordinator_finishes_its_own_log_that_has_joined_under_its_parent() {
 fn a_new_consumer_group_keeps_the_coordinator_that_its_transaction_has_named() {
     play(async |cluster| {
         let log = create(cluster, 1, None).await[0];
-        let (producer, session) = (init(cluster, ID).await, TransactionSession::default());
+        let producer = init(cluster, ID).await;
+        let session = TransactionSession::default();
         let mut added = Vec::new();
         for name in (0..32).map(|number| format!("billing-{number}")) {
             let attempt = async || {
@@ -284,6 +299,7 @@ fn a_new_consumer_group_keeps_the_coordinator_that_its_transaction_has_named() {
             cluster.retried(attempt).await;
             added.push((catalogue(cluster).coordinator_group(&name), name));
         }
+
         cluster.split_logs(&[log]).await;
         for (group, name) in added {
             assert_eq!(catalogue(cluster).coordinator_group(&name), group, "{name}");
@@ -296,12 +312,16 @@ fn a_batch_behind_a_split_meets_a_change_of_the_leader_and_a_retry_is_a_duplicat
     play(async |cluster| {
         let log = create(cluster, 1, None).await[0];
         let batch = |sequence| stamped(ProducerEpoch { id: ProducerId(7), epoch: 0 }, sequence).into_bytes();
-        let (parent, produce) = (group_of(cluster, log), Request::Produce { log });
+        let parent = group_of(cluster, log);
+        let produce = Request::Produce { log };
         ask(cluster, produce.clone(), batch(0)).await;
-        let (broker, known) = (leader(cluster, parent).unwrap(), catalogue(cluster));
+
+        let broker = leader(cluster, parent).unwrap();
+        let known = catalogue(cluster);
         let epoch = broker.channels().leader_epoch(log).unwrap();
 
-        let (child, replication) = (known.next_group(), known.group(parent).unwrap().replication);
+        let child = known.next_group();
+        let replication = known.group(parent).unwrap().replication;
         let split = Command::Split(SplitPlan { child, replication, logs: [log].into() });
         let _splitting = cluster.node(broker.node().get()).submit(parent, split, TIMEOUT);
         let refused = broker.records().append(&produce, batch(1)).await.await;
@@ -318,6 +338,7 @@ fn a_batch_behind_a_split_meets_a_change_of_the_leader_and_a_retry_is_a_duplicat
             matches!(retried, Answer::Produced { base_offset: Offset(0), duplicate: true, .. }),
             "{retried:?}"
         );
+
         let next = ask(cluster, produce, batch(1)).await;
         assert!(
             matches!(next, Answer::Produced { base_offset: Offset(1), duplicate: false, .. }),
@@ -333,17 +354,22 @@ fn a_leader_with_an_old_catalogue_serves_only_the_logs_that_have_stayed() {
         let meta = cluster.node(0).leader(GroupId::META).unwrap();
         let [moved, kept, _] =
             logs_of_one_group(cluster, |group| cluster.node(0).leader(group) != Some(meta)).await;
-        let (parent, known) = (group_of(cluster, moved), catalogue(cluster));
+        let parent = group_of(cluster, moved);
+        let known = catalogue(cluster);
         let broker = leader(cluster, parent).unwrap();
         cluster.cut(meta.get(), broker.node().get());
-        let (child, replication) = (known.next_group(), known.group(parent).unwrap().replication);
+
+        let child = known.next_group();
+        let replication = known.group(parent).unwrap().replication;
         let split = Command::Split(SplitPlan { child, replication, logs: [moved].into() });
         cluster.node(broker.node().get()).submit(parent, split, TIMEOUT).await.unwrap();
 
-        let (records, unled) = (broker.records(), BrokerError::from(ProposeError::NoLeader { group: child }));
+        let records = broker.records();
+        let unled = BrokerError::from(ProposeError::NoLeader { group: child });
         let batches = vec![for_log(moved, batch(0)), for_log(kept, batch(0))];
         let produced = records.pipeline().produce(None, batches, TIMEOUT).await.await;
         assert_eq!(produced[0].result, Some(Err(unled.clone())));
+
         let ends = records
             .list_offsets(&[moved, kept].map(|log| (log, OffsetQuery::Latest)), Isolation::Uncommitted)
             .await;
@@ -362,6 +388,7 @@ fn a_split_ends_the_wait_of_a_fetch_and_of_a_session() {
         let mut watch = broker.records().watch();
         assert!(watch.take_due().is_empty() && watch.add(log, log, Offset(0), Isolation::Committed));
         watch.begin_wait(TIMEOUT);
+
         let logs = [log];
         let (fetched, is_woken, child) =
             tokio::join!(fetch(&broker, log, 60_000), watch.wait(), cluster.plan_split_of(&logs));
@@ -372,7 +399,8 @@ fn a_split_ends_the_wait_of_a_fetch_and_of_a_session() {
 
 /// Locks the next job. Returns its offset, and the request that accepts it.
 async fn take(cluster: &Cluster, log: LogId) -> (u64, Request) {
-    let (group, generation) = (WORKERS.to_owned(), log.generation);
+    let group = WORKERS.to_owned();
+    let generation = log.generation;
     let request = TakeRequest {
         group,
         generation,
@@ -381,12 +409,14 @@ async fn take(cluster: &Cluster, log: LogId) -> (u64, Request) {
         wait_ms: 100,
         acknowledgements: Vec::new(),
     };
+
     let attempt = async || {
         let (taken, _) =
             leader(cluster, group_of(cluster, log))?.queues().take_native(&request, &mut Unlimited).await?;
         let first = taken.logs.first().map(|found| (taken.holder, found.acquired[0].first));
         first.ok_or_else(|| BrokerError::NotReady { what: "a job".to_owned() })
     };
+
     let (holder, first) = cluster.retried(attempt).await;
     let ranges = vec![Acknowledgement { first, last: first, kind: AcknowledgeType::Accept }];
     let records = Acknowledgements { log, holder, ranges };
@@ -400,13 +430,15 @@ async fn take(cluster: &Cluster, log: LogId) -> (u64, Request) {
 fn workers_keep_their_locks_and_no_job_is_repeated() {
     play(async |cluster| {
         let log = create(cluster, 1, None).await[0];
-        let (group, channel) = (WORKERS.to_owned(), "orders".to_owned());
+        let group = WORKERS.to_owned();
+        let channel = "orders".to_owned();
         let subscribe =
             QueueRequest::Subscribe { group: group.clone(), channel, starts: Vec::new(), tenant: None };
         ask(cluster, Request::Queues(subscribe), Bytes::new()).await;
         for value in 0..6 {
             ask(cluster, Request::Produce { log }, batch(value)).await;
         }
+
         for first in [0, 2, 4] {
             let before = take(cluster, log).await;
             cluster.split_logs(&[log]).await;
@@ -416,6 +448,7 @@ fn workers_keep_their_locks_and_no_job_is_repeated() {
                 ask(cluster, accept, Bytes::new()).await;
             }
         }
+
         let described = ask(cluster, Request::Queues(QueueRequest::Describe { group }), Bytes::new()).await;
         let Answer::Queues(QueueAnswer::Described(Some(info))) = described else { panic!("{described:?}") };
         assert_eq!((info.queues[0].accepted, info.queues[0].unfinished()), (6, 0));
@@ -428,6 +461,7 @@ fn a_deletion_during_a_split_closes_the_logs_of_the_child_and_lets_its_transacti
         let (producer, logs) = open_across_splits(cluster, false).await;
         cluster.broker(0).channels().delete_channel("orders", None).await.unwrap();
         decide(cluster, ID, producer, Committed).await;
+
         let is_empty = |node: &NodeHandle| node.readers().logs().is_empty();
         cluster.wait("all logs are closed", |cluster| cluster.handles().iter().all(is_empty)).await;
         let generation = create(cluster, 12, None).await[0].generation;

@@ -24,6 +24,7 @@ impl Cluster {
         self.cut(2, 1);
         self.append(group, log, 3).await;
         self.leave_behind(group, log).await;
+
         let fault = Fault::next(Operation::Rename, Failure::Io).on_path(&format!("staging/{group}/"));
         self.nodes[2].disk.inject(Fault { lasting: Lasting::Always, ..fault });
         self.links.join();

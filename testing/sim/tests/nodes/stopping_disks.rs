@@ -11,8 +11,10 @@ use super::*;
 /// reported an unreadable raft log, or skipped their checks.
 #[test]
 fn the_raft_log_of_a_machine_that_stops_during_an_operation_can_be_checked() {
-    let (disk, replica) = (SimDisk::new(1), Some(ReplicaId(3)));
+    let disk = SimDisk::new(1);
+    let replica = Some(ReplicaId(3));
     disk.storage().create_dir(Path::new("/data")).unwrap();
+
     let log = SimLog::open(disk.storage(), Path::new("/data/raft"), SimLogOptions::default()).unwrap();
     log.write(&[GroupWrite { replica, ..GroupWrite::new(GroupId(1)) }], true).unwrap();
     let node = SimNode::new(NodeId(0), disk, Start::Resume);

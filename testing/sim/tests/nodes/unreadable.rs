@@ -88,6 +88,7 @@ fn replicas_that_lost_the_headers_of_different_segments_repair_each_other() {
             cluster.pause(Duration::from_secs(1)).await;
             base = reader.end();
         }
+
         for _ in 0..RECORDS {
             cluster.append(group, log, 6).await;
         }
@@ -106,6 +107,7 @@ fn replicas_that_lost_the_headers_of_different_segments_repair_each_other() {
                 .wait("the segment is as before", |cluster| content(cluster, node, segment) == *whole)
                 .await;
         }
+
         cluster.verdict(0, &[]).await;
         for node in 0..3 {
             assert_eq!(cluster.read_values(node, log).await, values);
@@ -207,6 +209,7 @@ fn a_majority_whose_active_segments_end_in_bad_blocks_continues() {
             let is_whole = |cluster: &Cluster| content(cluster, node, &segment).starts_with(&whole);
             cluster.wait("the segment is as before", is_whole).await;
         }
+
         cluster.verdict(0, &[]).await;
         let values = cluster.read_values(0, log).await;
         assert_eq!(values.last(), Some(&7));
@@ -229,7 +232,8 @@ fn a_replica_that_fails_after_each_restart_never_counts_as_in_sync() {
         let is_halted = |cluster: &Cluster| cluster.node(2).status(group).map(|one| one.halted.is_some());
         cluster.wait("the replica halts", |cluster| is_halted(cluster) == Some(true)).await;
 
-        let (mut statuses, broker) = (cluster.node(2).watch_statuses(), cluster.broker(2));
+        let mut statuses = cluster.node(2).watch_statuses();
+        let broker = cluster.broker(2);
         let end = cluster.now() + SOME_CHECKS;
         let mut seen_running = 0;
         while cluster.now() < end {
@@ -261,6 +265,7 @@ fn damage_that_only_the_seal_of_a_segment_meets_is_repaired() {
                 true => disk(cluster, 2).flip_bit(&segment, Position(5_000), 0).unwrap(),
                 false => disk(cluster, 2).spoil(&segment, 5_000..5_001).unwrap(),
             }
+
             cluster.start(2).await;
             cluster.settle(group).await;
 
@@ -336,6 +341,7 @@ fn checkpoints_that_all_disks_have_refused_are_used_when_the_error_passes() {
             cluster.kill(node);
             refuse_reads(cluster, node, &PathBuf::from(format!("checkpoints/{group}")));
         }
+
         for node in 0..NODES {
             cluster.start(node).await;
         }
@@ -383,6 +389,7 @@ fn a_new_replica_is_empty_until_it_has_its_first_snapshot() {
         };
         cluster.kill(2);
         cluster.nodes[2].disk = SimDisk::new(2);
+
         let hosts = cluster.nodes.iter().map(|node| node.id).collect();
         cluster.nodes[2].start = Start::ByRule(FoundingPlan { hosts, ..FoundingPlan::default() });
         for node in [0, 1] {

@@ -24,14 +24,18 @@ impl Cluster {
         for number in (0..).take(self.nodes.len()) {
             self.start(number).await;
         }
+
         self.wait("all are registered", |all| all.node(0).catalogue().nodes().count() == all.nodes.len())
             .await;
-        let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+        let name = "orders".to_owned();
+        let uuid = ChannelUuid(1);
         let new = NewChannel { name, uuid, partitions: 1, replicas: Some(replicas), segment_bytes: 1 << 20 };
         self.done(GroupId::META, Command::Meta(MetaCommand::create(vec![new])), |_| true).await;
+
         let (group, log) = self.create_channel().await;
         self.append(group, log, 0).await;
         self.wait("no replica moves any more", |all| all.handles().iter().all(is_settled)).await;
+
         let placement = self.node(0).catalogue().group(group).unwrap().clone();
         assert_eq!(placement.replication, Replication::Fixed(replicas));
         let voters: Vec<u64> = placement.wanted().map(|(_, replica)| replica.node.get()).collect();
@@ -71,6 +75,7 @@ impl Cluster {
             why.contains("E1164 a volume may be missing") && why.contains("records of orders (0)"),
             "{why}"
         );
+
         for asked in [number, orders.other] {
             let health = self.broker(usize::try_from(asked).unwrap()).monitoring().health().await.unwrap();
             let own = health.findings.iter().filter(|found| found.nodes == [NodeId(number)]);
@@ -122,7 +127,8 @@ fn is_settled(node: &NodeHandle) -> bool {
 fn two_empty_nodes_of_one_group_wait_for_their_volumes() {
     Cluster::of_size(1, 5).play(async |cluster| {
         let orders = cluster.begin_with_replicas(3).await;
-        let (one, two) = (orders.voters[0], orders.voters[1]);
+        let one = orders.voters[0];
+        let two = orders.voters[1];
         let volumes = [(one, cluster.reboot_empty(one).await), (two, cluster.reboot_empty(two).await)];
         cluster.expect_waiting(one, &orders).await;
         assert!(!cluster.has_joined(two));
@@ -138,7 +144,8 @@ fn two_empty_nodes_of_one_group_wait_for_their_volumes() {
 fn neither_a_voter_that_is_down_nor_an_unfilled_replacement_counts_for_the_majority() {
     Cluster::of_size(2, 5).play(async |cluster| {
         let orders = cluster.begin_with_replicas(3).await;
-        let (one, two) = (orders.voters[0], orders.voters[1]);
+        let one = orders.voters[0];
+        let two = orders.voters[1];
         cluster.kill(two);
         cluster.reboot_empty(one).await;
         cluster.expect_waiting(one, &orders).await;
@@ -165,10 +172,12 @@ fn an_empty_node_waits_while_its_volume_has_the_only_intact_copy_of_a_record() {
                 cluster.append(group, log, value).await;
                 cluster.pause(Duration::from_secs(5)).await;
             }
+
             cluster.kill(2);
             for number in damaged {
                 cluster.damage_first_record(*number, log);
             }
+
             let volume = cluster.reboot_empty(2).await;
             if damaged.len() == 2 {
                 // Regression: the removal of a node did not look for damage either.
@@ -177,6 +186,7 @@ fn an_empty_node_waits_while_its_volume_has_the_only_intact_copy_of_a_record() {
                 cluster.expect_waiting(2, &Orders { group, log, voters: vec![0, 1, 2], other: 0 }).await;
                 cluster.reboot(2, volume, cluster.usual_start()).await;
             }
+
             let has_it = |node: &NodeHandle| {
                 node.reader(log)
                     .is_some_and(|reader| reader.end() > Offset::ZERO && reader.read(Offset::ZERO, 1).is_ok())
@@ -213,10 +223,12 @@ fn the_node_of_an_only_replica_waits_until_its_volume_returns_or_the_channel_is_
 fn retired_directories_acknowledge_nothing_and_keep_their_records() {
     Cluster::of_size(4, 5).play(async |cluster| {
         let orders = cluster.begin_with_replicas(3).await;
-        let (pair, mut volumes) = ([orders.voters[0], orders.voters[1]], Vec::new());
+        let pair = [orders.voters[0], orders.voters[1]];
+        let mut volumes = Vec::new();
         for number in pair {
             volumes.push((number, cluster.reboot(number, SimDisk::new(number), Start::Join).await));
         }
+
         cluster.wait("the flag replaces both", |all| pair.iter().all(|number| all.has_joined(*number))).await;
         let is_halted = |all: &Cluster| {
             pair.iter().all(|one| all.node(*one).group_status().iter().all(|status| status.halted.is_some()))
@@ -268,6 +280,7 @@ fn a_leader_that_leaves_gives_its_group_to_no_node_with_a_full_disk() {
         let leaving = tidelog_node::placement::preferred_leaders(&cluster.node(0).catalogue())[&group];
         let leader = cluster.node(leaving.get());
         cluster.wait("the preferred node leads", |_| leader.status(group).unwrap().serves).await;
+
         // The first voter is the first choice.
         let members = leader.status(group).unwrap().members.clone();
         let mut nodes = members.voters.iter().filter_map(|voter| members.node_of(*voter));
@@ -300,6 +313,7 @@ fn a_replaced_disk_does_not_delay_retention() {
         for number in 0..NODES {
             cluster.start(number).await;
         }
+
         let (group, _) = cluster.create_channel().await;
         cluster.settle(group).await;
 
@@ -332,6 +346,7 @@ fn a_learner_that_fails_after_its_last_message_does_not_become_a_voter() {
         let process = |node: &SimNode| node.running.as_ref().unwrap().process.number;
         let installs_at = cluster.now() + Duration::from_secs(10);
         others.iter().for_each(|node| cluster.processes.hang(process(node), "checkpointer", 10_000_000));
+
         let drain = Command::Meta(MetaCommand::DrainNode { node: drained[0].id });
         cluster.done(GroupId::META, drain, |outcome| !matches!(outcome, Outcome::Refused(_))).await;
         cluster.wait("the group has a learner", |_| learner().is_some()).await;

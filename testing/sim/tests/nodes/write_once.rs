@@ -15,8 +15,10 @@ pub(crate) const LOGS: &str = "/data/logs";
 pub(crate) fn cluster(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     let settings = &mut cluster.settings;
-    (settings.write_ahead_bytes, settings.archived_beyond) = (Some(1), None);
-    (settings.checkpoint_bytes, settings.checkpoint_micros) = (1 << 20, 30_000_000);
+    settings.write_ahead_bytes = Some(1);
+    settings.archived_beyond = None;
+    settings.checkpoint_bytes = 1 << 20;
+    settings.checkpoint_micros = 30_000_000;
     cluster
 }
 
@@ -68,7 +70,8 @@ impl Cluster {
 
     /// Flips a bit in the header of the frame with this value. Its batch stays intact, and so does its entry.
     fn damage_frame_header(&self, number: usize, value: u64) {
-        let (disk, batch) = (&self.nodes[number].disk, batch(value));
+        let disk = &self.nodes[number].disk;
+        let batch = batch(value);
         let path = disk.files().into_iter().filter(|path| path.starts_with(LOGS)).max().unwrap();
         let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
         let record = &batch[batch.len() - 16..];
@@ -127,6 +130,7 @@ impl Cluster {
         for number in 0..NODES {
             self.start(number).await;
         }
+
         self.wait("the same replicas run, and have caught up", |cluster| {
             cluster.running_replicas(group) == replicas
                 && cluster.handles().iter().all(|node| node.applied(group) >= applied)
@@ -137,7 +141,9 @@ impl Cluster {
 
 /// The values in a log, without the repetitions of retried appends. `None` if the node cannot read it.
 fn values(node: &NodeHandle, log: LogId) -> Option<Vec<u64>> {
-    let (reader, mut at, mut values) = (node.reader(log)?, Offset::ZERO, Vec::new());
+    let reader = node.reader(log)?;
+    let mut at = Offset::ZERO;
+    let mut values = Vec::new();
     while at < reader.end() {
         let read = reader.read(at, 1 << 20).ok()?;
         for batch in &read.batches {
@@ -146,6 +152,7 @@ fn values(node: &NodeHandle, log: LogId) -> Option<Vec<u64>> {
         }
         at = read.next;
     }
+
     values.dedup();
     Some(values)
 }
@@ -174,9 +181,12 @@ fn a_replica_survives_the_repair_of_a_segment_that_its_raft_log_refers_to() {
         cluster(1).with_ordered_messages().play(async |cluster| {
             let mut written = cluster.begin_writing_once().await;
             cluster.append_above_checkpoints(&mut written, &[]).await;
-            let (group, before) = (written.group, cluster.running_replicas(written.group));
+            let group = written.group;
+            let before = cluster.running_replicas(written.group);
             assert!(cluster.needs_references(0, group));
-            let (disk, first) = (&cluster.nodes[0].disk, batch(0));
+
+            let disk = &cluster.nodes[0].disk;
+            let first = batch(0);
             let path = disk.files().into_iter().filter(|path| path.starts_with(LOGS)).max().unwrap();
             let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
             let record = &first[first.len() - 16..];
@@ -198,9 +208,11 @@ fn frames_that_a_cut_off_leader_wrote_ahead_are_gone_after_it_rejoins() {
     for (crashes, appends) in [(false, false), (false, true), (true, false), (true, true)] {
         cluster(1).play(async |cluster| {
             let mut written = cluster.begin_writing_once().await;
-            let (group, log) = (written.group, written.log);
+            let group = written.group;
+            let log = written.log;
             let replicas = cluster.running_replicas(group);
             assert!(cluster.have_equal_segments());
+
             cluster.cut(1, 0);
             cluster.cut(1, 2);
             let append = |value| Command::Append { log, append_time: TimestampMs(1), batch: batch(value) };
@@ -208,6 +220,7 @@ fn frames_that_a_cut_off_leader_wrote_ahead_are_gone_after_it_rejoins() {
             for proposal in [900, 901, 902].map(propose) {
                 assert!(proposal.await.is_err());
             }
+
             assert!(!cluster.have_equal_segments(), "the leader has written the frames");
             // No reader sees them.
             cluster.wait_for_values(&written).await;
@@ -223,6 +236,7 @@ fn frames_that_a_cut_off_leader_wrote_ahead_are_gone_after_it_rejoins() {
                 cluster.cut_power(1, Crash::LoseUnsynced);
                 cluster.start(1).await;
             }
+
             cluster.links.join();
             let what = format!("the segments are equal; crashes: {crashes}, appends: {appends}");
             cluster.wait(&what, Cluster::have_equal_segments).await;
@@ -241,6 +255,7 @@ fn all_replicas_run_after_a_power_cut_between_a_deletion_and_the_next_checkpoint
         let Written { group, log, .. } = written;
         let delete = Command::Meta(MetaCommand::DeleteChannels(vec![log.generation]));
         cluster.done(GroupId::META, delete, |outcome| !matches!(outcome, Outcome::Refused(_))).await;
+
         let is_closed = |cluster: &Cluster| cluster.handles().iter().all(|node| node.reader(log).is_none());
         cluster.wait("each node has closed the log", is_closed).await;
         // Enough time for a node to delete the segment too early.
@@ -260,6 +275,7 @@ fn a_group_with_one_voter_writes_nothing_once() {
         let (group, log) = cluster.create_channel().await;
         let mut written = Written { group, log, end: 0 };
         cluster.append_next(&mut written).await;
+
         let is_able = |cluster: &Cluster| {
             cluster.node(0).request_checkpoints();
             let newest = &cluster.nodes[0].checkpoints(true)[&group];
@@ -269,6 +285,7 @@ fn a_group_with_one_voter_writes_nothing_once() {
         for _ in 0..5 {
             cluster.append_next(&mut written).await;
         }
+
         cluster.wait_for_values(&written).await;
         assert_eq!(cluster.written_once(), [0]);
     });
@@ -299,11 +316,13 @@ fn a_start_with_a_full_disk_opens_a_log_unless_that_cuts_frames_of_the_raft_log(
         cluster(1).play(async |cluster| {
             let mut written = cluster.begin_writing_once().await;
             cluster.append_above_checkpoints(&mut written, &[0]).await;
-            let (group, replicas) = (written.group, cluster.running_replicas(written.group));
+            let group = written.group;
+            let replicas = cluster.running_replicas(written.group);
             cluster.kill(0);
             if is_damaged {
                 cluster.damage_frame_header(0, written.end - 4);
             }
+
             let segments =
                 |cluster: &Cluster| cluster.nodes[0].disk.fingerprint_of(&|path| path.starts_with(LOGS));
             let before = segments(cluster);

@@ -28,6 +28,7 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
     if !tree.contains("book.toml") {
         return;
     }
+
     let listed: BTreeSet<String> =
         links::of_page(SUMMARY, &contents(tree)).into_iter().filter_map(|link| link.path).collect();
     let files: BTreeSet<&str> = tree.paths().filter(|path| is_in_book(path)).collect();

@@ -68,6 +68,7 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
             report.add(file.path, 0, format!("adds methods to `{name}`, a type of another module"));
         }
     }
+
     let count = files.iter().filter(|file| file.extended().any(|name| name == "Broker")).count();
     if count > BROKER_FILES_MAX {
         report.add(SOURCE, 0, format!("{count} files have `impl Broker`, allowed are {BROKER_FILES_MAX}"));
@@ -119,7 +120,9 @@ fn heads(path: &str) -> Vec<&str> {
     if !path.starts_with('{') {
         return vec![word(path)];
     }
-    let (mut heads, mut depth) = (Vec::new(), 0);
+
+    let mut heads = Vec::new();
+    let mut depth = 0;
     for (at, mark) in path.match_indices(['{', '}', ',']) {
         depth += i32::from(mark == "{") - i32::from(mark == "}");
         if depth == 0 {

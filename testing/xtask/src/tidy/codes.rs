@@ -94,6 +94,7 @@ fn pages(tree: &Tree, defined: &BTreeMap<String, (String, usize)>, report: &mut 
         if !text.starts_with(&format!("# {code}: ")) {
             report.add(path, 1, format!("must start with `# {code}: ` and a short title"));
         }
+
         let found: Vec<&str> = text.lines().filter(|line| line.starts_with("## ")).collect();
         if found != SECTIONS {
             report.add(path, 0, format!("the sections must be {}", SECTIONS.join(", ")));

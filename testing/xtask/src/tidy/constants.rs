@@ -15,6 +15,7 @@ fn at_depth(source: &str, name: &str, depth: usize) -> Option<u64> {
     let (_, rest) = source.split_once(&format!("const {name}: "))?;
     let (_, rest) = rest.split_once(" = ")?;
     let (expression, _) = rest.split_once(';')?;
+
     // Split at the weakest operator first: `<<`, then `+`, then `*`.
     let operand = |text: &str| {
         let text = text.trim();

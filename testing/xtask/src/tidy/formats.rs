@@ -60,12 +60,14 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
         page(tree, path, text, report);
         recovery_rows(tree, path, text, report);
     }
+
     for (path, text) in tree.texts("rs") {
         for (start, _) in numbered(text).filter(|(_, line)| is_layout_header(without_doc_marker(line))) {
             let rows = table(text.lines().skip(start).map(without_doc_marker), start + 2);
             check_gaps(path, &rows, report);
         }
     }
+
     golden(tree, report);
     top_level_entries(tree, report);
 }
@@ -146,6 +148,7 @@ fn layout(tree: &Tree, path: &str, line: usize, rows: &[Row], marker: Marker<'_>
         report.add(path, line, format!("the documentation of `{item}` in {file} has no layout table"));
         return;
     };
+
     if rows.len() != theirs.len() {
         report.add(
             path,
@@ -153,11 +156,13 @@ fn layout(tree: &Tree, path: &str, line: usize, rows: &[Row], marker: Marker<'_>
             format!("the table has {} fields, but `{item}` in {file} has {}", rows.len(), theirs.len()),
         );
     }
+
     for (ours, theirs) in rows.iter().zip(&theirs).filter(|(ours, theirs)| !ours.same_as(theirs)) {
         let describe = |row: &Row| format!("{} at {}, {} bytes", row.field, row.at, row.size);
         let problem = format!("{}, but {file}:{} has {}", describe(ours), theirs.line, describe(theirs));
         report.add(path, ours.line, problem);
     }
+
     for magic in
         theirs.iter().filter(|row| row.field == "magic").filter_map(|row| row.meaning.split('`').nth(1))
     {
@@ -165,6 +170,7 @@ fn layout(tree: &Tree, path: &str, line: usize, rows: &[Row], marker: Marker<'_>
             report.add(path, line, format!("{file} does not define the magic `{magic}`"));
         }
     }
+
     if let (Some(constant), Some(end)) = (constant, end_of(&theirs))
         && value_of(source, constant) != Some(end)
     {
@@ -200,6 +206,7 @@ fn encoder_of<'a>(source: &'a str, item: &str) -> Option<&'a str> {
     if let Some((_, fields)) = source.split_once(&format!("encode_struct!({item} {{")) {
         return fields.split('}').next();
     }
+
     let (_, body) = source.split_once(&format!("\nimpl {item} {{"))?;
     let (body, _) = body.split_once("\n}\n")?;
     let (_, encoder) = body.split_once("fn encode(")?;
@@ -255,7 +262,9 @@ fn table<'a>(lines: impl Iterator<Item = &'a str>, first: usize) -> Vec<Row> {
         .map(|(line, row)| {
             let mut cells = row.trim_matches('|').split('|').map(|cell| cell.trim().to_owned());
             let mut next = || cells.next().unwrap_or_default();
-            let (at, size, field) = (next(), next(), next().replace('`', ""));
+            let at = next();
+            let size = next();
+            let field = next().replace('`', "");
             Row { line, at, size, field, meaning: cells.collect::<Vec<_>>().join("|") }
         })
         .collect()
@@ -306,6 +315,7 @@ fn limits(tree: &Tree, path: &str, text: &str, line: usize, report: &mut Report)
             report.add(path, at, format!("`{file}` does not exist"));
             continue;
         };
+
         match (value_of(source, constant), quantity(documented)) {
             (Some(value), Some(quantity)) if value == quantity => {}
             (Some(value), _) => report.add(
@@ -322,6 +332,7 @@ fn limits(tree: &Tree, path: &str, text: &str, line: usize, report: &mut Report)
             }
         }
     }
+
     if !any {
         report.add(path, line, "no table of limits follows the comment");
     }

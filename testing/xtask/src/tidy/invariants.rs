@@ -27,10 +27,12 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
             }
         }
     }
+
     for (variant, (line, test)) in rows {
         if !known.contains(&variant) {
             report.add(PAGE, line, format!("no invariant is named `{variant}`"));
         }
+
         let definition = format!("fn {test}(");
         if !tree.texts("rs").any(|(_, text)| text.contains(&definition)) {
             report.add(PAGE, line, format!("no test is named `{test}`"));

@@ -119,6 +119,7 @@ fn check_manifests(tree: &Tree, report: &mut Report) {
             if content.starts_with('[') {
                 in_dev_dependencies = content.contains("dev-dependencies");
             }
+
             let Some(used) = dependency(content) else { continue };
             let is_allowed = uses.split(' ').any(|allowed| allowed == used);
             if !is_allowed && !in_dev_dependencies {

@@ -20,6 +20,7 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
             pending.extend(children(&path, text, root));
         }
     }
+
     for (path, _) in tree.texts("rs") {
         if !visited.contains(path) {
             report.add(path, 0, "no `mod` line or manifest refers to this file; declare it or remove it");
@@ -62,6 +63,7 @@ fn children(path: &str, text: &str, root: bool) -> Vec<String> {
     let module_folder = if root || stem == "mod" { folder.to_owned() } else { format!("{folder}/{stem}") };
     let mut children = Vec::new();
     let mut named_path = None;
+
     for (_, line) in numbered(text) {
         let line = line.trim();
         if let Some(quoted) = line.strip_prefix("#[path = \"") {

@@ -75,6 +75,7 @@ fn each_invariant_has_a_row_with_a_test_that_exists() {
         tree.insert("docs/design/invariants.md", page.as_bytes().to_vec());
         check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
+
     assert_eq!(with("EndRises", "ends_rise"), Vec::<String>::new());
     assert_only(&with("EndRises", "ends_fall"), "no test is named `ends_rise`");
     let renamed = with("StartRises", "ends_rise");
@@ -100,6 +101,7 @@ fn a_path_that_leads_upwards_in_the_broker_is_found() {
     ] {
         assert_eq!(findings(allowed), Vec::<String>::new(), "{allowed}");
     }
+
     assert_only(
         &findings("\nuse crate::queues::Worker;\n"),
         "fetch.rs:2: broker: `crate::queues` is no module below",
@@ -113,13 +115,14 @@ fn a_path_that_leads_upwards_in_the_broker_is_found() {
 
 #[test]
 fn methods_for_the_type_of_another_module_of_the_broker_are_found() {
-    let (types, methods) =
-        ("pub struct Records<'a> {}\n", "impl<'a> Records<'a> {}\nimpl Drop for Other {}\n");
+    let types = "pub struct Records<'a> {}\n";
+    let methods = "impl<'a> Records<'a> {}\nimpl Drop for Other {}\n";
     assert_eq!(in_broker(&[("records.rs", types), ("records/fetch.rs", methods)]), Vec::<String>::new());
     assert_only(
         &in_broker(&[("records.rs", types), ("queues/pages.rs", methods)]),
         "adds methods to `Records`",
     );
+
     let files = ["lib.rs", "requests.rs", "requests/a.rs", "requests/b.rs", "requests/c.rs", "requests/d.rs"];
     let files = files.map(|path| (path, "impl Broker {}\n"));
     assert_eq!(in_broker(&files[..5]), Vec::<String>::new());
@@ -149,6 +152,7 @@ fn crate_roots_and_named_paths_are_reachable() {
     ] {
         assert_eq!(with(path, ""), Vec::<String>::new(), "{path}");
     }
+
     let mut tree = valid_tree();
     tree.insert("fuzz/Cargo.toml", b"[package]\n[[bin]]\npath = \"fuzz_targets/frame.rs\"\n".to_vec());
     tree.insert("fuzz/fuzz_targets/frame.rs", Vec::new());
@@ -221,6 +225,7 @@ fn a_link_without_a_target_is_found() {
         &with("README.md", "[a](docs/none.md)\n"),
         "README.md:1: links: the link target `docs/none.md`",
     );
+
     let good = "[a](docs/errors/) [b](docs/errors/README.md#errors) [c](https://example.com) [d](#e)\n# E\n";
     assert_eq!(with("README.md", good), Vec::<String>::new());
     assert_eq!(
@@ -263,11 +268,13 @@ fn a_page_or_a_link_that_the_book_would_lack_is_found() {
         tree.insert(path, text.as_bytes().to_vec());
         check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
+
     assert_only(&findings("docs/start/new.md", ""), "docs/SUMMARY.md does not list this page");
     let with_link = |target: &str| findings("docs/errors/README.md", &format!("[a]({target})\n"));
     for target in ["E0102.md", "../images/a.png", &format!("{REPOSITORY}engine/log/src/lib.rs")] {
         assert_eq!(with_link(target), Vec::<String>::new(), "{target}");
     }
+
     for target in ["../../engine/log/src/lib.rs", "../images", "../SUMMARY.md"] {
         assert_only(&with_link(target), "book: the book has no");
     }
@@ -313,6 +320,7 @@ fn a_test_that_yields_in_a_loop_is_found() {
         let spinning = format!("{head}\n    if busy() {{\n        {step}\n    }}\n}}\n");
         assert_only(&with("engine/log/tests/crash.rs", &spinning), "a test spins");
     }
+
     let once = format!("while let Some(task) = next() {{\n    start(task);\n}}\n{step}\n");
     assert_eq!(with("engine/log/tests/crash.rs", &once), Vec::<String>::new());
 }

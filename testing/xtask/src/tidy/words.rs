@@ -62,6 +62,7 @@ pub(super) fn tests(tree: &Tree, report: &mut Report) {
             if content.starts_with(concat!("#[ig", "nore")) {
                 report.add(path, line, "a test is ignored, so no check runs it");
             }
+
             let sleeps = SLEEPS.iter().any(|sleep| content.contains(sleep))
                 || (content.contains(BROKER_SLEEP) && !path.starts_with("testing/sim/"));
             // Inline tests may sleep, because many of them pause the clock.

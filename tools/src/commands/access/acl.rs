@@ -70,7 +70,8 @@ fn names(acl: &Acl) -> Vec<&'static str> {
 }
 
 fn json(acl: &Acl) -> Value {
-    let (principal, resource) = (acl.principal.to_string(), acl.resource.to_string());
+    let principal = acl.principal.to_string();
+    let resource = acl.resource.to_string();
     let fields =
         [("principal", json!(principal)), ("operations", json!(names(acl))), ("resource", json!(resource))];
     fields.into_iter().chain(acl.from.map(|range| ("from", json!(range.to_string())))).collect()
@@ -126,6 +127,7 @@ async fn warning(client: &Client, acl: &Acl) -> Result<Option<String>> {
             && other.resource.covers(acl.resource.kind, &acl.resource.name)
             && !other.operations.is_disjoint(&acl.operations)
     };
+
     if let Some(denial) = client.admin().acls().await?.into_iter().find(wins) {
         return Ok(Some(format!("the rule `{denial}` wins: lift it with `tidelog acl remove`")));
     }
@@ -134,6 +136,7 @@ async fn warning(client: &Client, acl: &Acl) -> Result<Option<String>> {
             "no denial holds for `access.admins`, which are `anonymous` and `client:*` by default".to_owned(),
         ));
     }
+
     let Principal::User(name) = &acl.principal else { return Ok(None) };
     if name.ends_with('*') || client.admin().users().await?.contains(name) {
         return Ok(None);

@@ -75,12 +75,14 @@ pub(crate) async fn run(command: Quota, client: &Client, output: &Output) -> Res
             QuotaChange { entity: whose.entity(), produce: unless(consume), consume: unless(produce) }
         }
     };
+
     let before = quotas.iter().find(|(known, _)| *known == change.entity).map(|(_, rates)| *rates);
     let after = (change.entity.clone(), change.applied_to(before.unwrap_or_default()));
     // The removal of a missing quota succeeds, so that the client can repeat it.
     if before.is_none() && after.1.is_empty() {
         return Err(CliError::NoQuota { entity: printable(&change.entity.to_string()) });
     }
+
     client.admin().change_quota(change).await?;
     output.show(&text(std::slice::from_ref(&after)), &json(&after));
     Ok(())

@@ -67,7 +67,8 @@ pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<
                 return Err(CliError::NoUser { name });
             }
             if consent.is_needed() {
-                let (user, acls) = (Principal::User(name.clone()), fact(client.admin().acls()).await);
+                let user = Principal::User(name.clone());
+                let acls = fact(client.admin().acls()).await;
                 let rules = acls.map(|acls| {
                     acls.iter().filter(|acl| acl.principal == user && acl.effect == Effect::Allow).count()
                 });
@@ -75,6 +76,7 @@ pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<
                     vec![("deletes", rules.map(|rules| format!("the password and {rules} permissions")))];
                 confirm::ask(client, format!("Remove user {name}, and close its connections"), facts).await?;
             }
+
             client.admin().remove_user(&name).await?;
             output.show(&format!("removed user {name}"), &json!({ "user": name }));
         }
@@ -101,12 +103,14 @@ fn from_terminal(name: &str) -> Result<String> {
     if !terminal.is_term() {
         return Err(CliError::Password { reason: "there is no terminal to ask for it" });
     }
+
     let ask = |prompt: &str| {
         terminal
             .write_str(prompt)
             .and_then(|()| terminal.read_secure_line())
             .map_err(|source| CliError::Runtime { source })
     };
+
     let password = checked(ask(&format!("password of {name}: "))?)?;
     if ask("the same again: ")? == password {
         Ok(password)

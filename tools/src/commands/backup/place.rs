@@ -49,6 +49,7 @@ impl ArchiveFlags {
         {
             is_own = running.origin == archive.origin;
         }
+
         let other = format!("the cluster {archive} in {url}");
         if is_own { Ok(()) } else { Err(CliError::TwoClusters { profile: profile.to_owned(), other }) }
     }
@@ -75,6 +76,7 @@ impl ArchiveFlags {
         {
             return Ok(named);
         }
+
         let all = Archive::all_in(objects.as_ref()).await?;
         let others: Vec<ArchiveId> = all.iter().copied().filter(|id| Some(*id) != own).collect();
         let why = match (self.cluster, others.as_slice()) {
@@ -87,6 +89,7 @@ impl ArchiveFlags {
             (None, []) => "the store has only the archive of the cluster that you restore into",
             (None, _) => "the store has the archives of several clusters",
         };
+
         Err(CliError::WhichCluster {
             url: url.to_owned(),
             why,
@@ -103,10 +106,12 @@ async fn describe(
 ) -> Result<String> {
     let mut lines = String::new();
     for id in all {
-        let (archive, mut state) = (Archive::new(Arc::clone(objects), *id), ArchivedState::default());
+        let archive = Archive::new(Arc::clone(objects), *id);
+        let mut state = ArchivedState::default();
         if let Some((_, bytes)) = archive.newest_checkpoint(GroupId::META).await?.whole {
             state.add(GroupId::META, &bytes)?;
         }
+
         let names: Vec<&str> =
             state.channels().map(|channel| channel.name.as_str()).take(CHANNELS_SHOWN).collect();
         let channels = match (&state.catalogue, state.channels().count()) {
@@ -115,8 +120,8 @@ async fn describe(
             (Some(_), count) => format!("{count} channels ({})", names.join(", ")),
         };
         let segments: usize = archive.stored_logs().await?.values().map(|log| log.segments.len()).sum();
-        let (backups, note) =
-            (archive.backups().await?.len(), if Some(*id) == own { "; the running cluster" } else { "" });
+        let backups = archive.backups().await?.len();
+        let note = if Some(*id) == own { "; the running cluster" } else { "" };
         lines += &format!("\n  {id}: {channels}, {segments} segments, {backups} backups{note}");
     }
     Ok(lines)

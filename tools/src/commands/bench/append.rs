@@ -56,7 +56,9 @@ pub(crate) async fn run(append: Append, profile: Option<&Path>, output: &Output)
     if let Some(profile) = profile {
         return on_named(append, profile, output).await;
     }
-    let (dir, keep) = (append.cluster.folder()?, append.cluster.keep);
+
+    let dir = append.cluster.folder()?;
+    let keep = append.cluster.keep;
     let measuring = async {
         let checkpoints = append.checkpoint_seconds.unwrap_or_else(|| (append.seconds / 3).max(1));
         let shape =
@@ -78,6 +80,7 @@ async fn on_named(append: Append, profile: &Path, output: &Output) -> Result<()>
     if let Ok(report) = &measured {
         output.print(report);
     }
+
     let removed = dir.as_deref().map_or(Ok(()), files::remove_folder);
     measured.and(removed)
 }
@@ -95,6 +98,7 @@ async fn measure(dir: Option<&Path>, profile: PathBuf, sharing: usize, append: A
         // After an interruption nothing receives the result.
         drop(sender.send(measured));
     };
+
     let thread = std::thread::Builder::new().name("bench".to_owned()).spawn(measuring);
     thread.map_err(|source| CliError::Runtime { source })?;
     receiver.await.unwrap_or(Err(CliError::Interrupted))
@@ -107,6 +111,7 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     for _ in 0..asked.connections {
         clients.push(Client::new(profile.clone(), ClientOptions::default())?);
     }
+
     let client = clients.first().cloned().ok_or(CliError::Interrupted)?;
     let prefix = format!("bench-{}", std::process::id());
     let channels: Vec<String> = (0..asked.channels).map(|number| format!("{prefix}-{number}")).collect();
@@ -114,6 +119,7 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
         client.admin().create_channel(NewChannel { name, partitions: 1, replicas: None, segment_bytes: None })
     };
     each(channels.clone(), OPENED_AT_ONCE, create).await?;
+
     let Payload { value, batch } =
         Payload::new(1, usize::try_from(asked.record_bytes).unwrap_or(usize::MAX))?;
     let mut load = Load::open(&clients, &channels, asked.slots(), &value).await?;
@@ -128,6 +134,7 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let seen = pages::around(&nodes, asked.slots() > 1, appends).await?;
     let report = report::report(&asked, nodes.len(), &load.take(), &baseline, &seen);
     load.close().await;
+
     let client = &client;
     let delete = |name: String| async move { client.admin().delete_channel(&name, None).await };
     each(channels, OPENED_AT_ONCE, delete).await?;
@@ -150,6 +157,7 @@ async fn alternate(asked: &Append, load: &mut Load, baseline: &mut Baseline) -> 
             }
         }
     }
+
     bar.finish_and_clear();
     Ok(())
 }

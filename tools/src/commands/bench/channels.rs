@@ -55,7 +55,8 @@ struct Usage {
 
 /// Runs the benchmark and stops its cluster.
 pub(crate) async fn run(channels: Channels, output: &Output) -> Result<()> {
-    let (dir, keep) = (channels.cluster.folder()?, channels.cluster.keep);
+    let dir = channels.cluster.folder()?;
+    let keep = channels.cluster.keep;
     on_own_cluster(&dir, keep, output, measure(&dir, channels), None).await
 }
 
@@ -70,9 +71,12 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
     let made = client.admin().create_channels(new.collect(), &ChannelOptions::default()).await?;
     let create_s = begun.elapsed().as_secs_f64();
     let refused = u64::try_from(made.iter().filter(|made| made.is_err()).count()).unwrap_or(u64::MAX);
+
     tokio::time::sleep(SETTLE).await;
-    let (idle, watched) = (usages(&layout)?, Instant::now());
+    let idle = usages(&layout)?;
+    let watched = Instant::now();
     tokio::time::sleep(Duration::from_secs(channels.idle_seconds)).await;
+
     let after = usages(&layout)?;
     let idle_s = watched.elapsed().as_secs_f64();
     let nodes = layout.nodes().zip(before).zip(idle).zip(after).map(|(((node, before), idle), after)| {
@@ -83,6 +87,7 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
             // Percent of one processor.
             .with("idle_cpu_percent", rounded(cpu.as_secs_f64() / idle_s * 100.0, 1))
     });
+
     let created = u64::from(channels.channels).saturating_sub(refused);
     Ok(Report::of("channels", channels.channels)
         .with("created", created)

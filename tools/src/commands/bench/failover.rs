@@ -71,7 +71,8 @@ pub(crate) struct Failover {
 
 /// Runs the benchmark and stops its cluster. Fails if a record was lost, duplicated, reordered or changed.
 pub(crate) async fn run(failover: Failover, output: &Output) -> Result<()> {
-    let (dir, keep) = (failover.cluster.folder()?, failover.cluster.keep);
+    let dir = failover.cluster.folder()?;
+    let keep = failover.cluster.keep;
     on_own_cluster(&dir, keep, output, measure(&dir, failover), Some(Checked::verdict)).await
 }
 
@@ -87,10 +88,12 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
             .create_channel(NewChannel { name, partitions, replicas: None, segment_bytes: None })
             .await?;
     }
+
     let mut writers = Writers::new(usize::try_from(failover.record_bytes).unwrap_or(usize::MAX));
     for partition in 0..failover.load {
         writers.start(&client, LOAD, partition).await?;
     }
+
     let writer = writers.start(&client, CHANNEL, 0).await?;
     let group = client.channel(CHANNEL).await?.partitions.first().map(|partition| partition.group);
     let group = group.ok_or(CliError::NoLeader { seconds: 0 })?;
@@ -119,6 +122,7 @@ impl Rounds {
             measured.failovers.push(self.kill().await?);
             bar.inc(1);
         }
+
         for _ in 0..transfers {
             self.settled().await?;
             measured.undisturbed.push(self.watched(async |_| Ok(())).await?);
@@ -130,6 +134,7 @@ impl Rounds {
             self.revive().await?;
             bar.inc(1);
         }
+
         bar.finish_and_clear();
         measured.took = started.elapsed();
         Ok(measured)
@@ -140,9 +145,11 @@ impl Rounds {
         let leader = self.leader().await?;
         let from = Instant::now();
         self.writer.acknowledged(WRITES_AFTER, TIMEOUT).await?;
+
         let killed = Instant::now();
         self.end(leader, Ending::Kill).await?;
         self.writer.acknowledged(WRITES_AFTER, TIMEOUT).await?;
+
         let writes = self.writer.between(from, Instant::now());
         let times: Vec<Duration> = writes.iter().map(|write| write.end - from).collect();
         let failover = timing::Failover::find(&times, killed - from);

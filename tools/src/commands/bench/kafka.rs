@@ -63,7 +63,8 @@ pub(crate) fn run(asked: &Kafka, output: &Output) -> Result<()> {
 /// Prints the rounds that have ended, whatever ends the benchmark.
 async fn compare(asked: &Kafka, output: &Output) -> Result<()> {
     let clusters = Box::pin(reach(asked)).await?;
-    let (mut rounds, mut current) = (Vec::new(), None);
+    let mut rounds = Vec::new();
+    let mut current = None;
     let mut done = interrupted_or(Box::pin(run_rounds(asked, &clusters, &mut rounds, &mut current))).await;
     if let (Err(CliError::Interrupted), Some(topic)) = (&done, &current) {
         let deleting = progress::during("deleting the topic", Box::pin(topic.delete()));
@@ -73,9 +74,11 @@ async fn compare(asked: &Kafka, output: &Output) -> Result<()> {
             Err(error) => Err(error),
         };
     }
+
     if rounds.is_empty() {
         return done;
     }
+
     let measured = Measured::new(asked, &rounds);
     output.print(&measured);
     let draw = |path| picture::write(path, "kafka", chart::svg(&measured.title, &measured.loads));
@@ -90,12 +93,14 @@ fn security(path: &Path) -> Result<Security> {
         .map_err(|problem| CliError::ClientProperties { path: path.to_owned(), problem })?;
     // As in Kafka's tools, the command line has the servers.
     properties.remove("bootstrap.servers");
+
     // Our own files have these keys. The benchmark names its partitions, and has its own timeouts.
     for line in [PARTITIONER, TIMEOUTS, JAVA_TIMEOUTS].concat().lines() {
         if let Some((key, _)) = line.split_once('=') {
             properties.remove(key);
         }
     }
+
     let ignored = properties.remaining();
     if !ignored.is_empty() {
         warn(&format!("{}: the benchmark ignores {}", path.display(), ignored.join(", ")));
@@ -110,7 +115,8 @@ async fn reach(asked: &Kafka) -> Result<Vec<Cluster>> {
         match Cluster::reach(servers, security, asked).await {
             Ok(cluster) => clusters.push(cluster),
             Err(fault) => {
-                let (cluster, cause) = (servers.name.clone(), fault.to_string());
+                let cluster = servers.name.clone();
+                let cause = fault.to_string();
                 return Err(CliError::BrokersUnusable { cluster, cause });
             }
         }
@@ -147,6 +153,7 @@ async fn run_rounds<'a>(
         }
         order.reverse();
     }
+
     bar.finish_and_clear();
     Ok(())
 }

@@ -36,6 +36,7 @@ pub(crate) async fn run(asked: Latency, profile: Option<&Path>, output: &Output)
     if let Some(path) = &asked.svg {
         picture::check(path, "latency")?;
     }
+
     let name = format!("bench-{}-latency", std::process::id());
     let channel = NewChannel { name, partitions: asked.partitions, replicas: None, segment_bytes: None };
     match profile {
@@ -46,7 +47,8 @@ pub(crate) async fn run(asked: Latency, profile: Option<&Path>, output: &Output)
 
 /// Measures a new cluster with the default configuration, and stops it.
 async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result<()> {
-    let (dir, keep) = (asked.cluster.folder()?, asked.cluster.keep);
+    let dir = asked.cluster.folder()?;
+    let keep = asked.cluster.keep;
     let mut drawn: Result<()> = Ok(());
     let measuring = async {
         let shape = Shape { nodes: Some(asked.nodes), ..Shape::default() };
@@ -72,6 +74,7 @@ async fn on_named(asked: &Latency, channel: NewChannel, profile: &Path, output: 
         output.print(&measured);
         measured.verdict().and(draw(asked, &measured))
     });
+
     if is_evidence {
         warn(&format!("the channel `{name}` remains as evidence"));
     } else if let Err(error) = client.admin().delete_channel(&name, Some(generation)).await {

@@ -99,12 +99,14 @@ fn begin(dir: &Path) -> Result<(Replacement, String)> {
         let next = if files::exists(&dir.join(NEXT_KEY)) { "switch" } else { "finish" };
         return Err(wrong_step(dir, "ca.pem has several authorities, so a replacement is under way", next));
     }
+
     let (cert, key) = match old.cluster {
         Some(cluster) => Authority::create(cluster).map(|new| (new.cert_pem().to_owned(), new.key_pem()))?,
         None => HostAuthority::create().map(|new| (new.cert_pem().to_owned(), new.key_pem()))?,
     };
     files::replace(&dir.join(NEXT_KEY), &key, Access::Owner)?;
     files::replace(&ca, &format!("{}\n{cert}", old.text.trim_end()), Access::Public)?;
+
     let both = Replacement::read(&ca)?;
     let text = format!("created authority {}; {} has the old and the new one\n", both.new, ca.display());
     let text = text + &both.distribute(dir, "switch");
@@ -115,13 +117,16 @@ async fn switch(dir: &Path, profile: Option<&Path>) -> Result<(Replacement, Stri
     let both = Replacement::under_way(dir)?;
     both.check(Goal::NewTrusted, "it is not safe to use the new authority yet", profile).await?;
     // The directory has no keys if other tools manage the authority.
-    let (next, key) = (dir.join(NEXT_KEY), dir.join("ca.key"));
+    let next = dir.join(NEXT_KEY);
+    let key = dir.join("ca.key");
+
     if files::exists(&next) {
         both.check_new_key(dir, &next)?;
         files::rename(&next, &key)?;
     } else if files::exists(&key) {
         both.check_new_key(dir, &key)?;
     }
+
     let text = format!(
         "every node is ready for authority {}, which issues the certificates from now on\n\
          next: make sure that every client has the current {CA}, which no node can see. Issue the certificates of all \
@@ -141,6 +146,7 @@ async fn finish(
     if files::exists(&dir.join(NEXT_KEY)) {
         return Err(wrong_step(dir, "the old authority still issues the certificates", "switch"));
     }
+
     let goal = if disconnect_clients { Goal::NodesReissued } else { Goal::ClientsReissued };
     both.check(goal, "it is not safe to drop the old authority yet", profile).await?;
     files::replace(&dir.join(BEFORE), &both.text, Access::Public)?;
@@ -157,6 +163,7 @@ async fn verify(dir: &Path, profile: Option<&Path>) -> Result<(Replacement, Stri
     if !files::exists(&dir.join(BEFORE)) {
         return Err(wrong_step(dir, "no authority was replaced here", "begin"));
     }
+
     let both = Replacement::read(&dir.join(BEFORE))?;
     both.check(Goal::OldDropped, "the replacement is not complete", profile).await?;
     let text = format!("no node trusts the old authority: {} has replaced it", both.new);
@@ -169,7 +176,8 @@ fn wrong_step(dir: &Path, found: &'static str, next: &'static str) -> CliError {
 
 impl Replacement {
     fn read(path: &Path) -> Result<Self> {
-        let (text, cluster) = (files::read(path)?, read_facts(path)?.member.map(|(_, cluster)| cluster));
+        let text = files::read(path)?;
+        let cluster = read_facts(path)?.member.map(|(_, cluster)| cluster);
         let all = Authorities::parse(&PemFile { path, text: &text })?;
         Ok(Self { new: all.ids().last().copied().unwrap_or_default(), text, all, cluster })
     }
@@ -184,8 +192,10 @@ impl Replacement {
     /// Fails unless the file at `path` has the key of the new authority.
     fn check_new_key(&self, dir: &Path, path: &Path) -> Result<()> {
         let last = self.text.rfind("-----BEGIN").and_then(|start| self.text.get(start..)).unwrap_or_default();
-        let (ca, text) = (dir.join(CA), files::read(path)?);
-        let (cert, key) = (PemFile { path: &ca, text: last }, PemFile { path, text: &text });
+        let ca = dir.join(CA);
+        let text = files::read(path)?;
+        let cert = PemFile { path: &ca, text: last };
+        let key = PemFile { path, text: &text };
         match self.cluster {
             Some(_) => drop(Authority::load(&cert, &key)?),
             None => drop(HostAuthority::load(&cert, &key)?),
@@ -225,6 +235,7 @@ impl Replacement {
         if obstacles.is_empty() {
             return Ok(());
         }
+
         if obstacles.len() > LISTED_MAX {
             let more = obstacles.split_off(LISTED_MAX).len();
             obstacles.push(format!("and {more} more"));
@@ -238,6 +249,7 @@ impl Replacement {
         if !answers.has_all_members {
             found.push("no majority confirms the list of nodes: see `tidelog health`".to_owned());
         }
+
         for (node, answer) in &answers.nodes {
             match answer {
                 Ok(status) => {
@@ -249,10 +261,12 @@ impl Replacement {
                 }
             }
         }
+
         let statuses = || answers.nodes.values().flatten();
         if !statuses().flat_map(|status| &status.own).any(|own| self.concerns(own)) {
             found.push("no node uses an authority in this directory: check --dir and the profile".to_owned());
         }
+
         for status in statuses().filter(|_| goal == Goal::ClientsReissued) {
             let node = status.node;
             for client in status.clients.iter().filter(|client| self.is_old(client.authority)) {

@@ -50,10 +50,12 @@ pub(super) async fn revoke(asked: Revoke, client: &Client, output: &Output) -> R
             (facts.id, Some(holder_of(facts, client.admin().cluster().await?.cluster, certificate)?))
         }
     };
+
     let mut note = printable(&holder.iter().cloned().chain(reason).collect::<Vec<_>>().join(": "));
     while note.len() > NOTE_BYTES_MAX {
         note.pop();
     }
+
     client.admin().revoke(id, Revocation { time: times::now(), note }, force).await?;
     let mut warnings = Vec::new();
     if has_several {
@@ -63,12 +65,14 @@ pub(super) async fn revoke(asked: Revoke, client: &Client, output: &Output) -> R
         warnings
             .push("no node sees this certificate now, so check that the id has no typing error".to_owned());
     }
+
     // The revocation is committed, so nothing may fail from here on.
     let unconfirmed = match unconfirmed(client, id, holder.as_deref()).await {
         Some(nodes) if nodes.is_empty() => Some(nodes),
         // A busy node, or an election, may need a moment longer.
         Some(_) | None => unconfirmed(client, id, holder.as_deref()).await,
     };
+
     match &unconfirmed {
         Some(nodes) if nodes.is_empty() => {}
         Some(nodes) => {
@@ -81,6 +85,7 @@ pub(super) async fn revoke(asked: Revoke, client: &Client, output: &Output) -> R
         }
         None => warnings.push("could not ask the nodes whether they know the revocation".to_owned()),
     }
+
     let of = holder.as_ref().map(|holder| format!(" of {}", printable(holder))).unwrap_or_default();
     let json = json!({ "id": id, "holder": holder, "unconfirmed": unconfirmed });
     let warning = Some(warnings.join("; ")).filter(|text| !text.is_empty());
@@ -152,11 +157,13 @@ async fn current_list(client: &Client) -> Result<RevokedCertificates> {
 pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let mut revoked = current_list(client).await?.revoked;
     revoked.sort_by_key(|(_, revocation)| revocation.time);
-    let (mut rows, mut json) = (Vec::new(), Vec::<Value>::new());
+    let mut rows = Vec::new();
+    let mut json = Vec::<Value>::new();
     for (id, Revocation { time, note }) in revoked {
         rows.push(row(&[&id, &times::to_the_second(time), &printable(&note)]));
         json.push(json!({ "id": id, "time": times::rfc3339(time), "note": note }));
     }
+
     output.show(&table(&["certificate", "revoked", "note"], rows), &json!({ "revoked": json }));
     Ok(())
 }

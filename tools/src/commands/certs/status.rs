@@ -36,7 +36,9 @@ pub(super) async fn statuses(client: &Client) -> Result<Answers<CertificateStatu
 
 pub(super) async fn run(client: &Client, output: &Output) -> Result<()> {
     let Answers { nodes, has_all_members } = statuses(client).await?;
-    let (mut own, mut clients, mut notes) = (Vec::new(), Vec::new(), String::new());
+    let mut own = Vec::new();
+    let mut clients = Vec::new();
+    let mut notes = String::new();
     for (node, answer) in &nodes {
         match answer {
             Ok(status) => {
@@ -51,6 +53,7 @@ pub(super) async fn run(client: &Client, output: &Output) -> Result<()> {
             Err(error) => notes = format!("{notes}\nnode {node} did not answer: {error}"),
         }
     }
+
     let own = table(&["node", "purpose", "certificate", "trusted authorities"], own);
     let clients = table(&["node", "connected", "certificate", "authority"], clients);
     let json: Vec<Value> = nodes.iter().map(|(node, answer)| node_json(*node, answer.as_ref())).collect();

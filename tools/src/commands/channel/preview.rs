@@ -32,6 +32,7 @@ pub(super) async fn dry_run(client: &Client, change: ProposedChange, output: &Ou
     if lines.is_empty() {
         lines.push("the settings and partitions destroy nothing that the channels have now".to_owned());
     }
+
     lines.push("dry run: nothing was changed".to_owned());
     let json = with(json!({ "name": name, "dry_run": true }), "preview", json!(preview));
     output.show(&lines.join("\n"), &json);
@@ -50,6 +51,7 @@ pub(super) async fn announce(
     if change.partitions.is_none() && change.set.is_empty() && change.reset.is_empty() {
         return Ok(None);
     }
+
     let name = change.channel.clone();
     let preview = match timeout(PREVIEW_WITHIN, Box::pin(client.admin().preview_change(change))).await {
         Ok(Ok(preview)) => Some(preview),
@@ -59,6 +61,7 @@ pub(super) async fn announce(
     let unknown =
         || vec![format!("`{name}`: the losses are unknown, because the cluster has not answered in time")];
     let lines = preview.as_ref().map_or_else(unknown, |preview| risks(preview, NAMED_MAX));
+
     if lines.is_empty() {
         return Ok(None);
     }
@@ -68,6 +71,7 @@ pub(super) async fn announce(
         }
         return Ok(preview);
     }
+
     let facts = lines.into_iter().map(|line| ("warning", Some(line))).collect();
     confirm::ask(client, format!("Change {name}"), facts).await?;
     if let Some(shown) = preview.iter().flat_map(|preview| &preview.channels).find(|one| one.name == name)
@@ -84,6 +88,7 @@ fn risks(preview: &ChangePreview, named_max: usize) -> Vec<String> {
     for channel in preview.channels.iter().take(named_max) {
         lines.extend(risks_of(channel).into_iter().map(|risk| format!("channel {}: {risk}", channel.name)));
     }
+
     let left_out = preview.channels.len().saturating_sub(named_max);
     if left_out > 0 {
         lines.push(format!("further channels at risk: {left_out}; `--dry-run` names them"));
@@ -111,6 +116,7 @@ fn risks_of(channel: &ChannelPreview) -> Vec<String> {
             counted(delayed, "delayed record")
         ));
     }
+
     if unexamined > 0 {
         let count = counted(unexamined, "record");
         risks.push(format!(
@@ -121,6 +127,7 @@ fn risks_of(channel: &ChannelPreview) -> Vec<String> {
         risks.extend(risks_of_compaction(channel));
         risks.extend(channel.more_partitions.map(|partitions| lost_order(channel, partitions)));
     }
+
     if let Some(ms) = channel.unused_ms {
         let time = time(Setting::DeleteUnusedMs, ms);
         risks.push(format!("the cluster deletes it with all records after {time} without use"));

@@ -85,11 +85,13 @@ const fn between(start: Offset, end: Offset) -> u64 {
 }
 
 pub(super) async fn delete(client: &Client, target: &Target, output: &Output) -> Result<()> {
-    let (name, mut generation) = (&target.name, target.generation.map(Generation));
+    let name = &target.name;
+    let mut generation = target.generation.map(Generation);
     if target.consent.is_needed() {
         let channel = client.channel(name).await?;
         target.check(channel.generation)?;
         generation = Some(channel.generation);
+
         let count = |log| async move {
             let start = client.offset_at(name, log, OffsetSpec::Earliest).await?;
             client.offset_at(name, log, OffsetSpec::Latest).await.map(|end| between(start, end))
@@ -98,6 +100,7 @@ pub(super) async fn delete(client: &Client, target: &Target, output: &Output) ->
         let offsets = counts.map(|counts| counts.into_iter().fold(0, u64::saturating_add));
         target.ask(client, "Delete", channel.generation, offsets).await?;
     }
+
     let generation = client.admin().delete_channel(name, generation).await?;
     let text = format!("deleted channel {name}: generation {generation}");
     output.show(&text, &json!({ "name": name, "generation": generation }));
@@ -119,6 +122,7 @@ pub(super) async fn trim(
         let action = format!("Delete the records before offset {to} in partition {partition} of");
         target.ask(client, &action, log.generation, start.map(|start| between(start, to))).await?;
     }
+
     let log_start = client.admin().trim(name, log, to).await?;
     let text = format!("channel {name}, partition {partition}: the log starts at offset {log_start} now");
     output.show(&text, &json!({ "name": name, "partition": partition, "log_start": log_start }));
@@ -169,6 +173,7 @@ impl Answer for Purged {
         for PurgedPartition { partition, log_start, kept } in partitions.iter().filter(|one| one.kept > 0) {
             lines.push(format!("partition {partition}: kept {kept} offsets from {log_start} on"));
         }
+
         lines.extend(warning.map(|warning| format!("warning: {warning}")));
         lines.join("\n")
     }
@@ -179,6 +184,7 @@ pub(super) async fn purge(client: &Client, target: &Target, output: &Output) -> 
     let channel = client.active_channel(name).await?;
     let generation = channel.generation;
     target.check(generation)?;
+
     let find = |log: LogId| async move {
         let offsets = settled_offsets(client, name, log).await;
         offsets.map(|offsets| (log, offsets)).map_err(|cause| CliError::PurgeNotBegun {
@@ -187,6 +193,7 @@ pub(super) async fn purge(client: &Client, target: &Target, output: &Output) -> 
             cause: cause.to_string(),
         })
     };
+
     let plan = progress::during("asking the partitions", each(logs(&channel), ASKED_AT_ONCE, find)).await?;
     let planned =
         plan.iter().map(|(_, offsets)| between(offsets.start, offsets.end)).fold(0, u64::saturating_add);
@@ -197,6 +204,7 @@ pub(super) async fn purge(client: &Client, target: &Target, output: &Output) -> 
             return Err(ClientError::ChannelChanged { channel: name.clone() }.into());
         }
     }
+
     let trims = each(plan, ASKED_AT_ONCE, |(log, offsets)| purge_log(client, name, log, offsets));
     let partitions =
         progress::during("deleting records", trims).await.map_err(|cause| CliError::Incomplete {
@@ -206,7 +214,8 @@ pub(super) async fn purge(client: &Client, target: &Target, output: &Output) -> 
     let kept = partitions.iter().map(|one| one.kept).fold(0, u64::saturating_add);
     let error = (kept > 0).then(|| CliError::PurgeHeld { channel: name.clone(), kept });
     let failure = error.as_ref().map(|error| Failure::new(error, error.outcome()));
-    let (deleted, warning) = (planned.saturating_sub(kept), backup_warning(client).await);
+    let deleted = planned.saturating_sub(kept);
+    let warning = backup_warning(client).await;
     output.print(&Purged { name: name.clone(), generation, deleted, partitions, warning, failure });
     error.map_or(Ok(()), Err)
 }

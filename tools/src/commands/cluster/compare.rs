@@ -77,9 +77,11 @@ impl Answer for Compared {
             lines.push(format!("log {}: DIFFERS at {at}", difference.log));
             lines.extend(difference.sides.iter().map(|(side, what)| format!("  {side}: {what}")));
         }
+
         for missing in &self.missing {
             lines.push(format!("log {}: not compared on {}: {}", missing.log, missing.side, missing.why));
         }
+
         lines.extend(self.behind_line());
         match &self.verified {
             Some(bytes) => lines.extend(bytes.lines()),
@@ -88,6 +90,7 @@ impl Answer for Compared {
                 self.reads_bytes
             )),
         }
+
         lines.push(format!(
             "logs with equal replicas: {}; logs that differ: {}; replicas not compared: {}",
             self.equal,
@@ -138,9 +141,11 @@ impl Compared {
         output.print(&self);
         let damaged = self.verified.as_ref().map_or(&[][..], |bytes| &bytes.damaged);
         if let (true, Some(first)) = (self.differ.is_empty(), damaged.first()) {
-            let (log, node) = (first.log.clone(), first.node);
+            let log = first.log.clone();
+            let node = first.node;
             return Err(CliError::DamagedReplicas { ranges: damaged.len(), log, node });
         }
+
         let compacted = self.verified.as_ref().map_or(0, |bytes| bytes.differ.len());
         match (self.differ.len().saturating_add(compacted), self.missing.first()) {
             (0, None) => Ok(()),
@@ -166,6 +171,7 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
         }
         None => client.metadata(None).await?,
     };
+
     let nodes = ask_all(client, &metadata).await;
     let mut compared = chains_of(client, &metadata.channels, &nodes).await;
     if compare.deep {
@@ -194,6 +200,7 @@ async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -
         logs.push((partition.log, ends.into_iter().map(replica).collect()));
         names.push(name);
     }
+
     let bar = progress::Bar(progress::steps(0, "comparing replicas"));
     let found = replicas::compare(&online::admin(client), logs, CHAIN_LIMITS, &bar).await;
     for (name, log) in names.into_iter().zip(found) {
@@ -241,6 +248,7 @@ fn ends(
         let why = "no replica is left: see `tidelog health`".to_owned();
         missing.push(Missing { log: name.to_owned(), side: "any node".to_owned(), why });
     }
+
     for node in sides {
         let why = match nodes.get(&node) {
             None => "the node is unknown".to_owned(),
@@ -288,6 +296,7 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
             }
         }
     }
+
     let bar = progress::steps(logs.len(), "comparing logs");
     let mut compared = Compared { reads_bytes: "`tidelog segment verify`", ..Compared::default() };
     for (log, copies) in &logs {
@@ -298,6 +307,7 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
             .iter()
             .enumerate()
             .flat_map(|(at, one)| copies.iter().skip(at + 1).map(move |other| (one, other)));
+
         for ((one_dir, one), (other_dir, other)) in pairs {
             let found = offline::compare(&OsStorage, one, other)?;
             let [a, b] = &found.ranges;
@@ -319,9 +329,11 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
                 compared.differ.push(Difference { log: log.to_string(), offset, sides });
             }
         }
+
         compared.equal += usize::from(!differs);
         bar.inc(1);
     }
+
     bar.finish_and_clear();
     compared.verdict(output)
 }

@@ -84,6 +84,7 @@ fn text(config: &ClusterConfig) -> String {
         None => format!("unset {key}"),
     };
     let undone: Vec<String> = config.revert.iter().map(undone).collect();
+
     if !undone.is_empty() {
         text = format!("{text}\n`tidelog cluster config revert` would {}", undone.join(", and "));
     }
@@ -96,6 +97,7 @@ fn warning(config: &ClusterConfig) -> Option<String> {
         let reason = printable(&unusable.reason);
         warnings.push(format!("node {} cannot use `{}`: {reason}", unusable.node, unusable.section));
     }
+
     if !config.unanswered.is_empty() {
         let nodes = listed(&config.unanswered);
         warnings

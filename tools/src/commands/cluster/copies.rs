@@ -88,6 +88,7 @@ pub(crate) async fn move_votes(client: &Client, node: NodeId) -> Result<()> {
     if !info.groups.iter().any(|group| has_only_vote(group, node)) {
         return Ok(());
     }
+
     let unsafe_change = |reason: String| CliError::UnsafeChange { node: node.get(), reason };
     client.admin().move_votes(node).await.map_err(|error| {
         unsafe_change(format!("only this node votes in some groups, and the vote cannot move: {error}"))
@@ -136,11 +137,13 @@ fn lacking_in(leader: &GroupInfo, node: NodeId, change: Change) -> Option<String
             (Change::Disk, None) => Some(format!("it has the only replica of group {group}")),
         };
     }
+
     let is_current = |voter: &&&PeerInfo| voter.node != node && voter.active && voter.caught_up;
     let current = voters.iter().filter(is_current).count();
     if current > voters.len() / 2 {
         return None;
     }
+
     let behind = voters.iter().find(|voter| voter.node != node && !is_current(voter));
     let why = match behind {
         None => "its members are changing".to_owned(),
@@ -149,6 +152,7 @@ fn lacking_in(leader: &GroupInfo, node: NodeId, change: Change) -> Option<String
         }
         Some(PeerInfo { node, replica, .. }) => format!("replica {replica} on node {node} does not answer"),
     };
+
     let count = voters.len();
     Some(format!(
         "group {group} has {count} voters, and without node {node} only {current} of them have every committed record: {why}"
@@ -174,6 +178,7 @@ mod tests {
             learner: *learner,
             caught_up: *caught_up,
         };
+
         let wanted = |(node, learner, _): &(u64, bool, bool)| WantedReplica {
             replica: replica(*node),
             node: NodeId(*node),
@@ -191,6 +196,7 @@ mod tests {
             leader: Some(NodeId(0)),
             peers: members.iter().map(peer).collect(),
         };
+
         let member = MemberGroup {
             group: GroupId(1),
             leader: Some(NodeId(0)),
@@ -198,6 +204,7 @@ mod tests {
             voters: Vec::new(),
             learners: Vec::new(),
         };
+
         let info = ClusterInfo {
             cluster: ClusterId(1),
             current: true,
@@ -218,6 +225,7 @@ mod tests {
             assert!(reason.contains("replica 3 on node 2 lacks committed records"), "{reason}");
             assert_eq!(lacking(&info, &reported, NodeId(2), change), None, "node 2 itself lacks the records");
         }
+
         let (info, reported) = group(&[(0, false, true), (1, false, true), (2, false, true)]);
         assert_eq!(lacking(&info, &reported, NodeId(1), Change::Disk), None);
     }

@@ -150,6 +150,7 @@ fn new_site(Init { hosts, listen, encrypt, key_command, .. }: Init) -> Result<Si
             format!("{} hosts, and the limit is {HOSTS_MAX}: add the others later with --add", hosts.len());
         return Err(CliError::BadHosts { why });
     }
+
     let has_v6 = hosts.iter().any(|machine| matches!(machine.host, Host::Ip(IpAddr::V6(_))));
     let any = if has_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let zones = hosts.iter().filter_map(|machine| machine.zone.clone()).collect();
@@ -159,12 +160,14 @@ fn new_site(Init { hosts, listen, encrypt, key_command, .. }: Init) -> Result<Si
 }
 
 fn create(dir: &Path, init: Init, output: &Output) -> Result<()> {
-    let (name, mut site) = (init.name.clone(), new_site(init)?);
+    let name = init.name.clone();
+    let mut site = new_site(init)?;
     let profile = dir.join("client.toml");
     let own = [CA, KAFKA_CA, "bundles", "client.toml", "kafka.properties"].map(|name| dir.join(name));
     if let Some(path) = own.into_iter().find(|path| files::exists(path)) {
         return Err(CliError::InitExists { path });
     }
+
     files::check_absent(
         ["admin.password", "kafka-java.properties", FIRST_USERS, HOSTS_FILE].map(|name| dir.join(name)),
     )?;
@@ -177,22 +180,26 @@ fn create(dir: &Path, init: Init, output: &Output) -> Result<()> {
     if has_keys {
         master_keys::provide(dir)?;
     }
+
     let authorities = Authorities { nodes: certs::new_authority()?, hosts: HostAuthority::create()? };
     let Authorities { nodes, hosts } = &authorities;
     write_authority(&dir.join(CA), nodes.cert_pem(), nodes.key_pem())?;
     write_authority(&dir.join(KAFKA_CA), hosts.cert_pem(), hosts.key_pem())?;
     write_pair(&dir.join(CA), ADMIN, &nodes.issue_client(ADMIN)?)?;
+
     let password = format!("{:032x}", certs::random()?);
     files::replace(&dir.join("admin.password"), &format!("{password}\n"), Access::Owner)?;
     let mut keys = scram::user_keys(nodes.cluster(), ADMIN, &password);
     // Kafka's tools change one mechanism at a time. The old password would stay valid for a second one.
     keys.sha256 = None;
+
     let first_users = format!("{ADMIN} {}\n", STANDARD.encode(keys.to_bytes()));
     files::replace(&dir.join(FIRST_USERS), &first_users, Access::Owner)?;
     let paths = ["ca.pem".to_owned(), format!("{ADMIN}.pem"), format!("{ADMIN}.key")];
     let listed = site.hosts.iter().map(|machine| &machine.host);
     profiles::write_file(&profile, nodes.cluster(), paths.map(|name| Path::new(CA).join(name)), listed)?;
     write_kafka_settings(dir, &site, &password)?;
+
     let bundles = site.nodes().map(|(node, machine)| write_bundle(dir, &site, &authorities, node, machine));
     let bundles = bundles.collect::<Result<Vec<_>>>()?;
     site.write(dir)?;
@@ -201,7 +208,8 @@ fn create(dir: &Path, init: Init, output: &Output) -> Result<()> {
 
     let console =
         site.hosts.first().map(|first| format!("https://{}", Address::new(first.host.clone(), ADMIN_PORT)));
-    let (console, shown) = (console.unwrap_or_default(), dir.display());
+    let console = console.unwrap_or_default();
+    let shown = dir.display();
     let text = format!(
         "cluster {}: wrote {} bundles, and selected the profile `{name}`\n\
          Kafka clients: {shown}/kafka.properties, or kafka-java.properties\n\
@@ -212,6 +220,7 @@ fn create(dir: &Path, init: Init, output: &Output) -> Result<()> {
         if has_keys { ", and the master key that every restore needs" } else { "" },
         next_steps(site.hosts.iter().zip(&bundles)),
     );
+
     let cluster_id = nodes.cluster().to_string();
     let bundles: Vec<_> = bundles.iter().map(|path| path.display().to_string()).collect();
     output.show(
@@ -231,6 +240,7 @@ fn add(dir: &Path, machine: &Machine, key_command: Option<String>, output: &Outp
     site.hosts.push(machine.clone());
     site.key_command = key_command.or(site.key_command);
     site.check()?;
+
     let authorities = Authorities {
         nodes: read_authority(&dir.join(CA), Authority::load)?,
         hosts: read_authority(&dir.join(KAFKA_CA), HostAuthority::load)?,
@@ -238,6 +248,7 @@ fn add(dir: &Path, machine: &Machine, key_command: Option<String>, output: &Outp
     let node = site.nodes().last().map(|(node, _)| node).unwrap_or_default();
     let bundle = write_bundle(dir, &site, &authorities, node, machine)?;
     site.write(dir)?;
+
     let zone = machine.zone.as_ref().filter(|zone| !site.zones.contains(*zone));
     let declare = zone.map(|zone| {
         format!("the first hosts have no zone {zone}; if it is new:\n  tidelog cluster zone add {zone}\n")
@@ -271,6 +282,7 @@ impl Site {
                 format!("{} is listed twice: each machine runs one node, and has one bundle", twice.host);
             return Err(CliError::BadHosts { why });
         }
+
         let has_zones = self.hosts.iter().any(|machine| machine.zone.is_some());
         match self.hosts.iter().find(|machine| machine.zone.is_none()).filter(|_| has_zones) {
             Some(Machine { host, .. }) => Err(CliError::BadHosts {
@@ -294,6 +306,7 @@ impl Site {
                 Address::new(machine.host.clone(), PEERS_PORT)
             )
         };
+
         let peers: String = self.nodes().map(peer).collect();
         let zones = zone.as_ref().map(|zone| {
             let known: BTreeSet<_> = self.zones.iter().chain([zone]).collect();
@@ -303,7 +316,9 @@ impl Site {
         let name = self.name.as_ref().map(|name| format!("cluster_name = \"{name}\"\n")).unwrap_or_default();
         let ports = [NATIVE_PORT, PEERS_PORT, ADMIN_PORT, METRICS_PORT, KAFKA_PORT];
         let [native, peer, admin, metrics, kafka] = ports.map(|port| SocketAddr::new(self.listen, port));
-        let ([ca, cert, key], [host_cert, host_key]) = (NODE_FILES, HOST_FILES);
+        let [ca, cert, key] = NODE_FILES;
+        let [host_cert, host_key] = HOST_FILES;
+
         format!(
             r#"# Written by `tidelog cluster init`. `tidelogd --print-config-reference` explains all keys.
 node = {node}
@@ -353,9 +368,10 @@ fn write_bundle(
 ) -> Result<PathBuf> {
     let own = authorities.nodes.issue_node(node)?;
     let host = authorities.hosts.issue_server(std::slice::from_ref(&machine.host))?;
-    let (ca, first_users) =
-        (files::read(&dir.join(CA).join("ca.pem"))?, files::read(&dir.join(FIRST_USERS))?);
-    let (key_file, table) = (dir.join(master_keys::FILE), master_keys::config_table);
+    let ca = files::read(&dir.join(CA).join("ca.pem"))?;
+    let first_users = files::read(&dir.join(FIRST_USERS))?;
+    let key_file = dir.join(master_keys::FILE);
+    let table = master_keys::config_table;
     let (keys, encryption) = match &site.key_command {
         Some(command) => (None, table("key_command", command, site.encrypt)),
         None if site.encrypt || files::exists(&key_file) => {
@@ -363,6 +379,7 @@ fn write_bundle(
         }
         None => (None, String::new()),
     };
+
     let config = format!("{}{encryption}", site.config(node, machine));
     let bundle = Bundle::of([ca, own.cert, own.key, host.cert, host.key, first_users, config], keys);
     let folder = dir.join("bundles");
@@ -385,6 +402,7 @@ fn write_kafka_settings(dir: &Path, site: &Site, password: &str) -> Result<()> {
     let plain = format!(
         "{shared}{PARTITIONER}{TIMEOUTS}sasl.username={ADMIN}\nsasl.password={password}\nssl.ca.location={ca}\n"
     );
+
     files::replace(&dir.join("kafka.properties"), &plain, Access::Owner)?;
     let java = format!(
         "{shared}{JAVA_TIMEOUTS}sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \

@@ -68,15 +68,19 @@ pub(crate) fn run(install: &Install, output: &Output) -> Result<()> {
     let config: Config =
         toml::from_str(bundle.text(CONFIG)).map_err(|error| bad(format!("{CONFIG}: {error}")))?;
     let owner = holder(NODE_FILES.map(|name| bundle.text(name).to_owned())).map_err(bad)?;
+
     if owner.0 != config.node {
         return Err(bad(format!("it configures node {}, but has the certificate of {owner}", config.node)));
     }
     if !install.behind_nat {
         check_machine(&config)?;
     }
-    let (config_dir, state_dir) = (install.root.join(CONFIG_DIR), install.root.join(STATE_DIR));
+
+    let config_dir = install.root.join(CONFIG_DIR);
+    let state_dir = install.root.join(STATE_DIR);
     let group =
         files::group_of(&state_dir).map_err(|source| CliError::NoPackage { path: state_dir, source })?;
+
     // A disk that is mounted there may belong to another group.
     let group = service_group(&install.root).unwrap_or(group);
     let data_dir = config.data_dir.strip_prefix("/").map(|below| install.root.join(below));
@@ -94,6 +98,7 @@ pub(crate) fn run(install: &Install, output: &Output) -> Result<()> {
     } else {
         check_installed(&config_dir, owner)?;
     }
+
     let dir = config_dir.display().to_string();
     let done = if is_new { "installed" } else { "kept the existing files of" };
     let text = format!("{done} {owner} in {dir}; start it with `systemctl enable --now tidelog`");
@@ -112,13 +117,15 @@ fn service_group(root: &Path) -> Option<u32> {
 
 /// The node that has these texts as its [`NODE_FILES`].
 fn holder(texts: [String; 3]) -> Result<Owner, String> {
-    let ([ca, cert, key], [ca_path, cert_path, key_path]) = (texts, NODE_FILES.map(Path::new));
+    let [ca, cert, key] = texts;
+    let [ca_path, cert_path, key_path] = NODE_FILES.map(Path::new);
     let parsed = Credentials::parse(
         &PemFile { path: ca_path, text: &ca },
         &PemFile { path: cert_path, text: &cert },
         &PemFile { path: key_path, text: &key },
     );
     let credentials = parsed.map_err(|error| error.to_string())?;
+
     match credentials.holder() {
         Holder::Node(node) => Ok(Owner(*node, credentials.cluster())),
         other @ (Holder::Authority | Holder::Client(_)) => Err(format!("the certificate belongs to {other}")),

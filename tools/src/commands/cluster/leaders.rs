@@ -27,7 +27,10 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
         }
         (Some(_) | None, None, _) => {}
     }
-    let (mut failed, mut lines, mut transferred) = (None, Vec::new(), Vec::new());
+
+    let mut failed = None;
+    let mut lines = Vec::new();
+    let mut transferred = Vec::new();
     for (group, to) in groups {
         if let Err(error) = client.admin().transfer_leader(group, to).await {
             failed = Some(CliError::from(error));
@@ -36,11 +39,13 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
         lines.push(format!("group {group}: leadership transferred to node {to}"));
         transferred.push(json!({ "group": group, "to": to }));
     }
+
     let text = match (lines.is_empty(), &failed) {
         (false, _) => lines.join("\n"),
         (true, Some(_)) => "no leadership was transferred".to_owned(),
         (true, None) => "the node leads no group".to_owned(),
     };
+
     // A failure says why the remaining transfers were not made.
     let json = failed.as_ref().map_or(json!({}), |error| json!(Failure::new(error, error.outcome())));
     output.show(&text, &with(json, "groups", transferred));
@@ -67,6 +72,7 @@ pub(super) async fn drain(asked: &Drain, client: &Client, output: &Output) -> Re
         output.show(&format!("node {node} may lead again"), &json!({ "node": node, "drained": false }));
         return Ok(());
     }
+
     let look = async || Ok(kept_groups(&client.admin().health().await?, node));
     let kept = settle::poll("moving leaders off the node", asked.waiting.change_seconds, look).await?;
     let text = format!(
@@ -75,6 +81,7 @@ pub(super) async fn drain(asked: &Drain, client: &Client, output: &Output) -> Re
     let warning = (!kept.is_empty()).then(|| {
         format!("it may still lead groups {}, which have no other voter that is not drained", listed(&kept))
     });
+
     output.show_with_warning(
         &text,
         json!({ "node": node, "drained": true, "still_leads": kept }),
@@ -85,15 +92,18 @@ pub(super) async fn drain(asked: &Drain, client: &Client, output: &Output) -> Re
 
 /// The groups that only drained nodes can lead, once other nodes lead all the other groups of `node`.
 fn kept_groups(health: &Health, node: NodeId) -> Look<Vec<GroupId>> {
-    let (mut kept, mut open) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut open = Vec::new();
     // The node may still win the election of a group without a leader.
     let may_lead =
         |group: &&GroupHealth| group.leader.map_or(group.voters.contains(&node), |leader| leader == node);
+
     for group in health.groups.iter().filter(may_lead) {
         let has_other = group.voters.iter().any(|voter| *voter != node && !health.is_drained(*voter));
         let list = if has_other { &mut open } else { &mut kept };
         list.push(group.group);
     }
+
     match (health.current, open.is_empty()) {
         (false, _) => Look::Missing("a majority of the meta group".to_owned()),
         (true, false) => Look::Missing(format!("no other voter has taken over groups {} yet", listed(&open))),

@@ -62,11 +62,13 @@ pub(super) async fn add(add: AddNode, profile: Option<&Path>, output: &Output) -
             (None, _, _) => Err(CliError::NoProfile),
         }
     };
+
     let node = progress::during("waiting until the new node is ready", adding).await?;
     settle::all(&client, "copying data to the new node", add.waiting.change_seconds, node).await?;
     if let Some(dir) = &add.dir {
         Layout::existing(dir)?.set_joined(node.get())?;
     }
+
     let outcome = match existed {
         false => "is a member; `tidelog cluster rebalance --wait` waits until it has its share",
         true => "is a member; an earlier call created it, so repeat the command to add another node",
@@ -112,6 +114,7 @@ fn new_node(info: &ClusterInfo, folder: PathBuf, ca: PathBuf, base_port: Option<
         .filter(|member| able(member.state) && member.info.node != node && !member.peer.is_empty())
         .map(|member| (member.info.node, member.peer.clone()));
     let members: Vec<_> = members.collect();
+
     if let Some((node, peer)) = members.iter().find(|(_, peer)| local::is_remote(peer)) {
         return Err(CliError::RemoteMember { node: node.get(), peer: peer.clone() });
     }
@@ -133,6 +136,7 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
     let state = |info: &ClusterInfo| settle::state(info, node);
     let stays = |info: &ClusterInfo| state(info) == Some(NodeState::Active);
     let info = client.admin().cluster().await?;
+
     match state(&info) {
         // `add-node` created this node, but it never became a member.
         None if !remove.cancel && info.current && is_created(remove.dir.as_deref(), node)? => {}
@@ -154,6 +158,7 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
                 // A node that is being removed may leave at any moment, and the cluster would then refuse this.
                 client.admin().drain_node(node, remove.force).await?;
             }
+
             let what = "moving replicas off the node";
             let gone = |info: &ClusterInfo| settle::held(info, node).filter(|_| !stays(info));
             let info = settle::until(&client, what, remove.waiting.change_seconds, gone).await?;
@@ -163,12 +168,14 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
             client.admin().forget_node(node).await?;
         }
     }
+
     if let Some(dir) = &remove.dir
         && Layout::existing(dir)?.check_node(node.get()).is_ok()
     {
         let ending = local::end_node(dir, node.get());
         progress::during("waiting until the process has stopped", ending).await?;
     }
+
     let outcome = match remove.dir {
         Some(_) => "left the cluster",
         None => "left the cluster; stop its process",
@@ -189,6 +196,7 @@ pub(super) async fn replace(replace: ReplaceNode, profile: Option<&Path>, output
     let server = server_program(&replace.server, Some(&replace.dir))?;
     let mut layout = Layout::existing(&replace.dir)?;
     layout.check_node(node.get())?;
+
     let client = client(profile, Some(&replace.dir)).await?;
     let begun = layout.is_replacing(node.get());
     if !begun || !is_being_filled(&client, node).await? {
@@ -200,6 +208,7 @@ pub(super) async fn replace(replace: ReplaceNode, profile: Option<&Path>, output
             layout.set_joined(node.get())?;
         }
     }
+
     let seconds = replace.server.wait_seconds;
     // A replica may have fallen behind while the node stopped, so check again before the data
     // directory is moved.
@@ -210,6 +219,7 @@ pub(super) async fn replace(replace: ReplaceNode, profile: Option<&Path>, output
     let replacing = local::replace_node(&replace.dir, node.get(), &server, seconds, still);
     let moved_to =
         progress::during("waiting until the node is ready with its new directory", replacing).await?;
+
     settle::all(&client, "copying data to the node", replace.waiting.change_seconds, node).await?;
     Layout::existing(&replace.dir)?.set_joined(node.get())?;
     let moved_to = moved_to.map(|path| path.display().to_string());
@@ -244,8 +254,10 @@ mod tests {
             version: String::new(),
             zone: None,
         };
+
         let peer = format!("127.0.0.1:{}", 7401 + 10 * node);
-        let (incarnation, boot_epoch) = (Incarnation(1), BootEpoch(1));
+        let incarnation = Incarnation(1);
+        let boot_epoch = BootEpoch(1);
         MemberNode { info, peer, incarnation, boot_epoch, state, apply_version: 2 }
     }
 
@@ -259,6 +271,7 @@ mod tests {
             groups: Vec::new(),
             zones: Vec::new(),
         };
+
         assert!(no_addresses(&starting).is_some(), "the new node could not reach a member yet");
         let folder = tempfile::tempdir().unwrap();
         let nodes = vec![member(0, NodeState::Active), member(1, NodeState::Removed)];
@@ -269,6 +282,7 @@ mod tests {
             groups: Vec::new(),
             zones: Vec::new(),
         };
+
         let new = new_node(&info, folder.path().to_owned(), PathBuf::from("ca"), None).unwrap();
         assert_eq!(new.node, NodeId(2), "1 was a member before");
         assert_eq!(new.members, [(NodeId(0), "127.0.0.1:7401".to_owned())]);

@@ -32,12 +32,14 @@ pub(crate) fn check(command: &Command, profile: &Path, is_named: bool) -> Result
         let other = "the new cluster that this command starts".to_owned();
         return Err(CliError::TwoClusters { profile: profile.to_owned(), other });
     }
+
     if matches!(command, Command::Bench(Bench::Kafka(_))) {
         return Err(CliError::TwoClusters { profile: profile.to_owned(), other: "--servers".to_owned() });
     }
     if matches!(command, Command::Health(flags) if flags.config.is_some()) {
         return Err(CliError::TwoClusters { profile: profile.to_owned(), other: "--config".to_owned() });
     }
+
     let layout = directory(command).map(Layout::load).transpose()?.flatten();
     layout.map_or(Ok(()), |layout| profiles::check_same(profile, layout.cluster_id(), layout.dir()))
 }

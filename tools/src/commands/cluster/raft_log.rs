@@ -44,6 +44,7 @@ pub(super) fn run(asked: &MoveRaftLog, output: &Output) -> Result<()> {
         None if asked.back => moves::back(&KeepOwner, &data_dir, now()),
         None => moves::give_up(&KeepOwner, &data_dir, now()),
     };
+
     let volume = moved.and_then(|()| raft_volume::find(&KeepOwner, &data_dir));
     let volume = volume.map_err(|error| Box::new(RecoverError::Open(error)))?;
     let log = volume.as_ref().unwrap_or(&data_dir).join(raft_volume::LOG);

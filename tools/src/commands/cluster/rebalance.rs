@@ -31,6 +31,7 @@ pub(super) async fn run(asked: &Rebalance, client: &Client, output: &Output) -> 
     for change in &changes {
         client.admin().change_balance(change.clone()).await?;
     }
+
     let first = match client.admin().balance_plan().await {
         Ok(plan) => plan,
         // The change is committed, whatever becomes of the plan.
@@ -44,6 +45,7 @@ pub(super) async fn run(asked: &Rebalance, client: &Client, output: &Output) -> 
         }
         Err(error) => return Err(error.into()),
     };
+
     if !asked.wait {
         print(&first, asked.dry_run, output);
         return Ok(());
@@ -51,6 +53,7 @@ pub(super) async fn run(asked: &Rebalance, client: &Client, output: &Output) -> 
     if !output.is_json() && matches!(first.state, BalanceState::Moving | BalanceState::Settling) {
         output.show(&format!("{}\n", text(&first)), &json!({}));
     }
+
     let last = wait(client, first, asked.waiting.change_seconds).await?;
     print(&last, false, output);
     if last.state == BalanceState::Balanced {
@@ -78,7 +81,9 @@ async fn wait(client: &Client, first: BalancePlan, seconds: u64) -> Result<Balan
     let begun = Instant::now();
     let bar =
         progress::styled(ProgressBar::new(0), "{bar:20} {bytes} of {total_bytes}, {elapsed}, {wide_msg}");
-    let (mut answered, mut unblocked, mut copied) = (Ok(first), begun, BTreeMap::new());
+    let mut answered = Ok(first);
+    let mut unblocked = begun;
+    let mut copied = BTreeMap::new();
     let result = loop {
         let is_late = begun.elapsed().as_secs() >= seconds;
         let waiting_for = match answered {
@@ -101,6 +106,7 @@ async fn wait(client: &Client, first: BalancePlan, seconds: u64) -> Result<Balan
             Err(error @ (ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => error.to_string(),
             Err(error) => break Err(error.into()),
         };
+
         if is_late {
             break Err(CliError::NotSettled { seconds, waiting_for });
         }
@@ -164,6 +170,7 @@ fn text(plan: &BalancePlan) -> String {
         });
         summary.push(estimate(plan));
     }
+
     parts.push(summary.join("\n"));
     parts.join("\n\n")
 }

@@ -43,11 +43,13 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
             "group {group}: no checkpoint can be read; it is rebuilt from the logs, without cursors, trims, the offsets of consumer groups and open transactions; a partition whose records were all removed begins at its first offset again, so check its consumer groups; open transactions of other groups may be aborted too"
         )
     }));
+
     if loss.restarts_groups {
         lines.push(
             "groups without other voters fence their transactional ids, and set offsets beyond the end of their logs back".to_owned(),
         );
     }
+
     lines.extend(loss.shared.iter().map(|group| {
         format!("group {group}: has other replicas; if their disks are intact they fill this node, and nothing is lost")
     }));
@@ -58,12 +60,14 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
             logs.join(", ")
         ));
     }
+
     if let Some(piece) = &loss.moved_to {
         let piece = piece.display();
         lines.push(format!(
             "these logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G --unproven take` imports them"
         ));
     }
+
     let last = match (is_accepted, loss.restarts_groups) {
         (true, false) => {
             "prepared: start the node; the recovery is complete only after that start, once the node is ready"
@@ -104,6 +108,7 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
     if storage.list(&key_file::directory(&dir, PASSWORDS)).is_ok_and(|files| !files.is_empty()) {
         warn(FORGETS_KEYS);
     }
+
     let lost: BTreeSet<NodeId> = recover.lost_nodes.iter().copied().map(NodeId).collect();
     let of_one = if lost.is_empty() { Some(unsafe_recovery::examine(&storage, &dir, now())) } else { None };
     let of_one = match of_one {
@@ -117,6 +122,7 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
         }
         of_one => of_one,
     };
+
     let evidence = survivor::evidence(recover, &storage, profile).await?;
     let left = majority::examine(&storage, &dir, now(), &lost, &evidence, &survivor::stopped(recover)?);
     let left = match (left, of_one) {

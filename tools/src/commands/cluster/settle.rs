@@ -58,6 +58,7 @@ pub(crate) async fn poll<T>(
             Err(error @ (ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
+
         if Instant::now() >= deadline {
             bar.finish_and_clear();
             return Err(CliError::NotSettled { seconds, waiting_for });
@@ -93,6 +94,7 @@ pub(super) async fn all(client: &Client, what: &str, seconds: u64, node: NodeId)
         if has_left(&until(client, what, left, missing).await?) {
             return Err(CliError::AlreadyRemoved { node: node.get() });
         }
+
         // A change has several steps. It is complete when no next step is planned.
         match client.admin().rebalance(true).await?.replicas.first() {
             None => return Ok(()),
@@ -118,6 +120,7 @@ pub(super) fn unsettled(info: &ClusterInfo, node: NodeId) -> Missing {
             return Some(format!("node {node} is not active yet"));
         }
     }
+
     let open: Vec<String> =
         info.groups.iter().filter(|group| !group.is_settled()).map(|group| group.group.to_string()).collect();
     let done = info.groups.len() - open.len();

@@ -39,6 +39,7 @@ pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
     if let health::Verdict::Known(health) = &health {
         view.nodes.iter_mut().for_each(|node| node.drained = Some(health.is_drained(node.id)));
     }
+
     let status = Status { health, view };
     output.print(&status);
     status.health.check_served()
@@ -58,6 +59,7 @@ async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
                 // An old catalogue may lack nodes. On a new disk it is empty.
                 nodes.extend(nodes_of(profile.ok_or(CliError::NoProfile)?)?);
             }
+
             let answers = ask(client, Vec::from_iter(nodes), false).await;
             (Some(info), answers)
         }
@@ -70,6 +72,7 @@ async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
         }
         Err(error) => return Err(error.into()),
     };
+
     // A change has several steps. Between two of them every group has its intended members, so only
     // a plan for the next step shows that the change goes on.
     let planned = match info.as_ref().is_some_and(|info| info.current) {
@@ -100,9 +103,11 @@ fn view(info: Option<&ClusterInfo>, answers: &Answers, planned: &[String]) -> Vi
             (answers.keys().map(|node| reported_node(*node, answers)).collect(), reported_groups(answers))
         }
     };
+
     if info.is_some_and(|info| !info.current) {
         add_reported(&mut nodes, &mut groups, answers);
     }
+
     let in_progress = match info.filter(|info| info.current) {
         Some(info) => changes(info, answers, &nodes, &groups, planned),
         None => {
@@ -110,6 +115,7 @@ fn view(info: Option<&ClusterInfo>, answers: &Answers, planned: &[String]) -> Vi
             std::iter::once(NO_META_LEADER.to_owned()).chain(missing).collect()
         }
     };
+
     let without_leader = groups.iter().filter(|group| group.leader.is_none()).map(|group| group.id);
     View {
         cluster_id: info.map(|info| info.cluster),
@@ -139,6 +145,7 @@ fn changes(
             NodeState::Active | NodeState::Removed => None,
         })
         .collect();
+
     changes.extend(answers.iter().filter_map(|(node, answer)| missing(*node, answer)));
     changes.extend(upgrade(nodes));
     changes.extend(groups.iter().flat_map(open_steps));
@@ -247,6 +254,7 @@ fn reported_groups(answers: &Answers) -> Vec<GroupView> {
             groups.entry(group.group).or_default().push(member);
         }
     }
+
     let view = |(id, members)| GroupView { id, leader: leader_of(id, answers), members, settled: None };
     groups.into_iter().map(view).collect()
 }

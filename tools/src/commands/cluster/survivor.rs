@@ -78,22 +78,26 @@ pub(super) fn run(
     if let Some(found) = evidence.iter().find(|found| lost.contains(&found.node)) {
         return Err(CliError::LostNodeExists { node: found.node.get() });
     }
+
     check_all_compared(&left.others, &evidence)?;
     let groups = judged(left, &evidence);
     // The other groups follow the node on which the meta group continues.
     let longer = |group: &&GroupView| group.longer_on.is_some();
     let blocking = groups.iter().find(|group| group.group == GroupId::META).filter(longer);
     let none_left = groups.iter().all(|group| group.longer_on.is_some());
+
     if let Some(GroupView { group, longer_on: Some(node), last, .. }) =
         blocking.or(groups.first().filter(|_| none_left))
     {
         return Err(CliError::LongerLogElsewhere { group: *group, node: *node, last: *last });
     }
+
     let (text, json) = case.found(left, &evidence, false);
     if !recover.accept_loss {
         output.show(&text, &json);
         return Ok(());
     }
+
     recover.confirm(&text)?;
     let done =
         majority::accept(storage, dir, now(), lost, &evidence, &stopped(recover)?).map_err(Box::new)?;
@@ -124,6 +128,7 @@ pub(super) async fn evidence(
     for dir in stopped(recover)? {
         evidence.extend(majority::replica_evidence(storage, &dir, now()).map_err(Box::new)?);
     }
+
     if let Some(profile) = profile {
         // The recovery itself reports an identity that cannot be read.
         if let Ok(own) = Identity::read(storage.as_ref(), &recover.data_dir) {
@@ -139,20 +144,24 @@ impl Case<'_> {
     /// examined.
     fn found(&self, left: &Left, evidence: &[ReplicaEvidence], is_accepted: bool) -> (String, Value) {
         let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let (node, dir) = (left.node, self.dir.display().to_string());
+        let node = left.node;
+        let dir = self.dir.display().to_string();
         let lost: Vec<NodeId> = self.lost.iter().copied().collect();
         let compared: BTreeSet<NodeId> = evidence.iter().map(|found| found.node).collect();
         let compared: Vec<NodeId> = compared.into_iter().collect();
-        let (groups, elsewhere) = (judged(left, evidence), &left.elsewhere);
+        let groups = judged(left, evidence);
+        let elsewhere = &left.elsewhere;
         let unknown: Vec<String> = left.unknown_logs.iter().map(ToString::to_string).collect();
         let moved_to = left.moved_to.as_ref().map(|piece| piece.display().to_string());
         let mut lines = vec![format!("node {node} in {dir}")];
+
         if !lost.is_empty() {
             lines.push(format!(
                 "lost nodes, whose old disks the cluster never accepts again: {}",
                 list(&lost)
             ));
         }
+
         lines.push(match compared.as_slice() {
             [] => "no other node remains".to_owned(),
             nodes => format!("compared with nodes {}", list(nodes)),
@@ -165,15 +174,18 @@ impl Case<'_> {
                 list(nodes)
             ),
         }));
+
         if !left.lost_channels.is_empty() {
             lines.push(format!(
                 "channels with such a partition, which accepts no more records: {}; import the remaining records into a new channel",
                 left.lost_channels.join(", ")
             ));
         }
+
         lines.extend(moved_to.iter().map(|piece| quarantined(&unknown, piece)));
         let old_raft_log = left.old_raft_log.as_ref().map(|piece| piece.display().to_string());
         lines.extend(old_raft_log.iter().map(|piece| format!("the old raft log is in {piece}")));
+
         let last = match is_accepted {
             true => {
                 "prepared: start this node; the recovery is complete only after that start, once `tidelog cluster status` \
@@ -184,12 +196,14 @@ impl Case<'_> {
                 "nothing was changed: to continue with these records, repeat the command with --accept-loss"
             }
         };
+
         lines.push(last.to_owned());
         let trims: Vec<String> = left.trims.iter().map(trim_command).collect();
         if !trims.is_empty() {
             lines.push(DROPPED.to_owned());
             lines.extend(trims.iter().map(|command| format!("  {command}")));
         }
+
         let elsewhere = elsewhere.iter().map(|(group, nodes)| json!({ "group": group, "nodes": nodes }));
         let json = json!({
             "node": node,
@@ -282,6 +296,7 @@ impl GroupView {
                 format!("cannot be proven complete: entries after {gapless} may be lost")
             }
         };
+
         let advice = gaps_on.map_or_else(String::new, |node| {
             format!("; node {node} may have records that this node lacks: copy its data directory before this node starts")
         });
@@ -310,6 +325,7 @@ mod tests {
             committed: RaftIndex(1),
             condition: Condition::Intact,
         };
+
         let others = [NodeId(3), NodeId(4)];
         assert!(check_all_compared(&others, &[evidence(3), evidence(4)]).is_ok());
         let refused = check_all_compared(&others, &[evidence(3)]).unwrap_err().to_string();

@@ -52,6 +52,7 @@ async fn decode(client: &Client, uncommitted: bool, chunk: &mut Chunk) -> bool {
         start: SearchStart::Offset(next),
         ..Search::of(chunk.log.generation)
     };
+
     let message = loop {
         search.count = u32::try_from(last.get() - next.get() + 1).unwrap_or(u32::MAX).min(FOUND_RECORDS_MAX);
         let page = match client.search(&mut search).await {
@@ -63,6 +64,7 @@ async fn decode(client: &Client, uncommitted: bool, chunk: &mut Chunk) -> bool {
         for FoundRecord { record, key, value, .. } in page.records {
             chunk.decoded.insert(record.offset, Decodings { key, value });
         }
+
         if next > last || page.left == 0 {
             break page.unavailable.map_or_else(
                 || ErrorText::plain("the nodes can no longer read it"),
@@ -70,6 +72,7 @@ async fn decode(client: &Client, uncommitted: bool, chunk: &mut Chunk) -> bool {
             );
         }
     };
+
     for offset in named {
         let failed = || Decodings { key: None, value: Some(Decoded::Failed(message.clone())) };
         chunk.decoded.entry(offset).or_insert_with(failed);

@@ -94,6 +94,7 @@ impl Format {
                 decoded.add_fields(out)?;
             }
         }
+
         out.push(b'\n');
         Ok(())
     }
@@ -169,6 +170,7 @@ mod tests {
             value: Some(Bytes::from_static(&[0xff])),
             headers: vec![header(None), header(Some(Bytes::from_static(b"v")))],
         };
+
         let line = RecordLine { partition: Partition(1), record: &record };
         assert_eq!(
             serde_json::to_string(&line).unwrap(),

@@ -64,8 +64,11 @@ impl Printer {
     }
 
     fn new(out: File, format: Format, left: Option<u64>, commits: bool) -> Result<Self> {
-        let (kind, marks) = (out.metadata().map_err(failed)?.file_type(), commits.then(VecDeque::new));
-        let (out, decoded, taken) = (Arc::new(out), BTreeMap::new(), BTreeMap::new());
+        let kind = out.metadata().map_err(failed)?.file_type();
+        let marks = commits.then(VecDeque::new);
+        let out = Arc::new(out);
+        let decoded = BTreeMap::new();
+        let taken = BTreeMap::new();
         Ok(Self { out, kind, format, left, current: None, decoded, writing: None, written: 0, marks, taken })
     }
 
@@ -83,7 +86,8 @@ impl Printer {
     /// Writes the next piece. Returns `false` if nothing was left to write. Cancelling it loses nothing.
     pub(super) async fn write_next(&mut self) -> Result<bool> {
         if self.writing.is_none() {
-            let (piece, out) = (self.next_piece().map_err(failed)?, Arc::clone(&self.out));
+            let piece = self.next_piece().map_err(failed)?;
+            let out = Arc::clone(&self.out);
             if piece.is_empty() {
                 return Ok(false);
             }
@@ -102,7 +106,8 @@ impl Printer {
             Ok(()) => self.collect_taken(),
             // The marks of records that are not complete stay beyond `written`, so they never count.
             Err(error) => {
-                (self.left, self.current) = (Some(0), None);
+                self.left = Some(0);
+                self.current = None;
                 if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(failed(error)) }
             }
         }
@@ -111,10 +116,12 @@ impl Printer {
     fn next_piece(&mut self) -> io::Result<Vec<u8>> {
         let mut piece = Vec::new();
         while let Some((log, records, next)) = &mut self.current {
-            let (log, mut next) = (*log, *next);
+            let log = *log;
+            let mut next = *next;
             if piece.len() >= PIECE_BYTES || self.left == Some(0) {
                 break;
             }
+
             match records.next() {
                 Some(record) => {
                     let decoded = self.decoded.remove(&record.offset).unwrap_or_default();
@@ -124,6 +131,7 @@ impl Printer {
                 }
                 None => self.current = None,
             }
+
             if let Some(marks) = &mut self.marks {
                 marks.push_back((self.written + wide(piece.len()), log, next));
             }
@@ -139,7 +147,8 @@ impl Printer {
             let synced = spawn_blocking(move || out.sync_data()).await;
             if let Err(error) = synced.unwrap_or_else(|error| Err(io::Error::other(error))) {
                 // A second sync may succeed although the bytes are lost.
-                (self.marks, self.taken) = (None, BTreeMap::new());
+                self.marks = None;
+                self.taken = BTreeMap::new();
                 return Err(failed(error));
             }
         }
@@ -155,6 +164,7 @@ impl Printer {
         if self.marks.is_none() || !self.kind.is_fifo() {
             return Ok(());
         }
+
         // A pipe without a reader reports an error. Nothing is written through this copy, so it may block.
         let pipe = self.out.try_clone().and_then(pipe::Sender::from_file_unchecked).map_err(failed)?;
         while self.unread_bytes()? > 0 {
@@ -170,6 +180,7 @@ impl Printer {
         if self.marks.is_none() {
             return Ok(());
         }
+
         let read = self.written.saturating_sub(self.unread_bytes()?);
         while let Some(marks) = &mut self.marks
             && let Some((_, log, next)) = marks.front().copied().filter(|(end, ..)| *end <= read)
@@ -227,6 +238,7 @@ mod tests {
             value: Some(Bytes::from_static(b"x")),
             headers: Vec::new(),
         };
+
         let mut printer = Printer::new(out, Format::Values, max, true).unwrap();
         printer.accept(Chunk {
             log: LOG,

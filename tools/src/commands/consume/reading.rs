@@ -98,9 +98,10 @@ impl Reading {
         if matches!(extent, Extent::Stable | Extent::Whole) {
             return self.one_by_one(extent, &chunks).await;
         }
+
         // Dropping the set stops its tasks.
-        let (mut readers, mut turns) =
-            (JoinSet::new(), BTreeMap::<GroupId, Arc<tokio::sync::Mutex<()>>>::new());
+        let mut readers = JoinSet::new();
+        let mut turns = BTreeMap::<GroupId, Arc<tokio::sync::Mutex<()>>>::new();
         let mut new = self.sources.clone();
         loop {
             for source in new {
@@ -122,12 +123,14 @@ impl Reading {
         if self.sources.first().is_none_or(|first| first.log.generation != info.generation) {
             return Ok(Vec::new());
         }
+
         let known = self.sources.len() + self.added().len();
         let mut new = Vec::new();
         for found in info.partitions.iter().skip(known) {
             if let Some(node) = self.options.node.map(NodeId).filter(|node| !found.replicas.contains(node)) {
                 return Err(CliError::NoReplica { log: found.log, node });
             }
+
             let source =
                 Source { log: found.log, group: found.group, start: Start::Earliest, is_commit: false };
             match self.open(source).await {
@@ -150,8 +153,8 @@ impl Reading {
     pub(super) fn check_all_read(&self) -> Result<()> {
         let unread = self.unread();
         let Some(cause) = unread.values().next() else { return Ok(()) };
-        let (channel, partitions) =
-            (self.channel.clone(), named(&unread.keys().copied().collect::<Vec<_>>()));
+        let channel = self.channel.clone();
+        let partitions = named(&unread.keys().copied().collect::<Vec<_>>());
         Err(CliError::PartitionsUnread { channel, partitions, source: Box::new(cause.clone()) })
     }
 
@@ -162,6 +165,7 @@ impl Reading {
             if self.unread().contains_key(&source.log.partition) {
                 continue;
             }
+
             let read = async { read_available(self.open(*source).await?, chunks).await };
             match Box::pin(read).await {
                 Err(CliError::Client(error)) => {
@@ -170,12 +174,15 @@ impl Reading {
                 read => held.extend(read?.then_some(source.log.partition)),
             }
         }
+
         if !held.is_empty() {
-            let (channel, held) = (&self.channel, named(&held));
+            let channel = &self.channel;
+            let held = named(&held);
             if extent == Extent::Whole {
                 self.check_all_read()?;
                 return Err(CliError::RecordsHeld { channel: channel.clone(), partitions: held });
             }
+
             warn(&format!(
                 "channel `{channel}`: an open transaction holds the newest records of {held} back: see `tidelog channel \
                  describe`, or add --uncommitted"
@@ -191,6 +198,7 @@ impl Reading {
         if groups.len() < 2 {
             return Ok(());
         }
+
         let open = |source: Source| async move {
             (source.group, self.open(Source { start: Start::Earliest, ..source }).await.err())
         };
@@ -227,6 +235,7 @@ impl Reading {
                     continue;
                 }
             };
+
             self.unread().remove(&source.log.partition);
             let chunk =
                 Chunk { log: source.log, records, next: consumer.position(), decoded: BTreeMap::new() };
@@ -240,7 +249,8 @@ impl Reading {
         if let (Start::Offset(commit), true) = (source.start, source.is_commit) {
             let first = self.client.offset_at(&self.channel, source.log, OffsetSpec::Earliest).await?;
             if commit < first {
-                let (channel, partition) = (&self.channel, source.log.partition);
+                let channel = &self.channel;
+                let partition = source.log.partition;
                 warn(&format!(
                     "channel `{channel}`, partition {partition}: the offsets {commit}..{first} were removed before the \
                      group had read them; it continues after them"
@@ -259,6 +269,7 @@ impl Reading {
         if !is_outage(&error) {
             return Err(error.into());
         }
+
         let added = self.added().clone();
         let sources = self.sources.iter().chain(&added).filter(|source| source.group == group);
         let partitions = sources.map(|source| source.log.partition).filter(|partition| *partition >= first);
@@ -268,6 +279,7 @@ impl Reading {
             unread.extend(new.iter().map(|partition| (*partition, error.clone())));
             new
         };
+
         if self.unread().len() == self.sources.len() + added.len() {
             return self.check_all_read();
         }
@@ -300,7 +312,9 @@ pub(super) fn named(partitions: &[Partition]) -> String {
 /// Sends the records of `consumer` to `chunks`, up to the end in the first answer, or until the
 /// receiver is dropped. Returns whether an open transaction has held further records back.
 pub(crate) async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<bool> {
-    let (log, mut end, mut empty) = (consumer.log(), None, 0);
+    let log = consumer.log();
+    let mut end = None;
+    let mut empty = 0;
     loop {
         let before = consumer.position();
         let mut fetched = consumer.poll().await?;
@@ -309,12 +323,14 @@ pub(crate) async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender
         let (end, is_held) = *end.get_or_insert((readable, readable < fetched.high_watermark));
         fetched.records.retain(|record| record.offset < end);
         empty = if consumer.position() == before { empty + 1 } else { 0 };
+
         let chunk = Chunk {
             log,
             records: fetched.records,
             next: consumer.position().min(end),
             decoded: BTreeMap::new(),
         };
+
         if chunks.send(chunk).await.is_err() {
             return Ok(false);
         }

@@ -68,6 +68,7 @@ fn search_of(consume: &Consume, generation: Generation, client: &Client) -> Resu
         Start::Offset(offset) => (SearchStart::Offset(offset), None),
         Start::Time(time) => (SearchStart::Earliest, Some(time)),
     };
+
     let filter = RecordFilter {
         since,
         until: flags.until,
@@ -77,7 +78,9 @@ fn search_of(consume: &Consume, generation: Generation, client: &Client) -> Resu
         uncommitted: consume.uncommitted,
         raw: consume.raw,
     };
-    let (partition, backward) = (consume.partition.map(Partition), flags.last.is_some());
+
+    let partition = consume.partition.map(Partition);
+    let backward = flags.last.is_some();
     let follows = consume.follow && !backward;
     let mut search = Search { partition, filter, start, backward, follows, ..Search::of(generation) };
     if let Some(token) = &flags.token {
@@ -133,13 +136,16 @@ pub(super) async fn run(
         warnings: 0,
         bar: progress::steps(0, "searching offsets"),
     };
+
     let mut ended = interrupted_or(Box::pin(searching.steps())).await;
     searching.bar.finish_and_clear();
     searching.kept.reverse();
+
     let lines = std::mem::take(&mut searching.kept).concat();
     interrupted_or(searching.write(&lines)).await?;
     if consume.follow && searching.search.backward && ended.is_ok() {
-        let (unread, ends) = (searching.unread(), searching.ends.take().unwrap_or_default());
+        let unread = searching.unread();
+        let ends = searching.ends.take().unwrap_or_default();
         let position = Some(SearchPosition { unread, ..SearchPosition::at(ends) });
         searching.late_since = searching.late_since.filter(|_| searching.wanted == 0);
         let start = if searching.late_since.is_some() { SearchStart::Latest } else { searching.search.start };
@@ -158,6 +164,7 @@ impl Searching<'_> {
             let mut next = Search { count, ..self.search.clone() };
             let mut page = Box::pin(self.client.search(&mut next)).await?;
             Box::pin(self.rewind_late_partitions(&mut next)).await?;
+
             let mut lines = Vec::new();
             for found in std::mem::take(&mut page.records) {
                 if self.search.backward {
@@ -165,6 +172,7 @@ impl Searching<'_> {
                 }
                 lines.push(self.line(found).await?);
             }
+
             self.note(&page);
             let count = wide(lines.len());
             if self.search.backward {
@@ -172,8 +180,10 @@ impl Searching<'_> {
             } else {
                 self.write(&lines.concat()).await?;
             }
-            (self.search, self.found, self.wanted) =
-                (next, self.found + count, self.wanted.saturating_sub(count));
+
+            self.search = next;
+            self.found = self.found + count;
+            self.wanted = self.wanted.saturating_sub(count);
             match page.left {
                 0 if self.search.follows => tokio::time::sleep(POLL_EVERY).await,
                 0 => break,
@@ -204,9 +214,11 @@ impl Searching<'_> {
                 count: 1,
                 ..Search::of(self.search.generation)
             };
+
             if let Start::Offset(offset) = self.consume.from {
                 lookup.start = SearchStart::Offset(offset);
             }
+
             let page = Box::pin(self.client.search(&mut lookup)).await?;
             let reached = page.position.offsets().next().map(|(_, offset)| offset);
             let first = page.records.first().map(|found| found.record.offset).or(reached);
@@ -221,14 +233,17 @@ impl Searching<'_> {
             self.bar.suspend(|| warn(&gap.to_string()));
             self.warnings += 1;
         }
+
         if let (None, Some(UnavailablePartitions { partitions, .. })) = (&self.unavailable, &page.unavailable)
         {
             self.bar.suspend(|| warn(&format!("cannot read {} now; the search goes on", named(partitions))));
         }
+
         // Backward, older records may have taken the places of those of a partition that has come back.
         if page.unavailable.is_some() || !self.search.backward || self.found == 0 {
             self.unavailable.clone_from(&page.unavailable);
         }
+
         self.held = self.held.max(page.held);
         for (first, end) in self.ends.get_or_insert_with(|| page.ends.clone()).iter_mut().zip(&page.ends) {
             *first = first.or(*end);
@@ -239,7 +254,8 @@ impl Searching<'_> {
         let log = LogId { generation: self.search.generation, partition };
         let record =
             if record.is_whole() { whole(record) } else { Box::pin(self.fetch(log, record.offset)).await? };
-        let (format, mut line) = (Format::of(self.output.is_json(), self.consume.headers), Vec::new());
+        let format = Format::of(self.output.is_json(), self.consume.headers);
+        let mut line = Vec::new();
         let decoded = Decodings { key, value };
         decoded.warn_once();
         format.write(partition, &record, &decoded, &mut line).map_err(failed)?;
@@ -260,9 +276,11 @@ impl Searching<'_> {
         if lines.is_empty() {
             return Ok(());
         }
+
         self.output.set_answered();
         // A new bar is invisible until its first update, so the records do not mix with it.
         std::mem::replace(&mut self.bar, progress::steps(0, "searching offsets")).finish_and_clear();
+
         let mut out = tokio::io::stdout();
         match out.write_all(lines).await.and(out.flush().await) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.wanted = 0,
@@ -277,7 +295,9 @@ impl Searching<'_> {
 
     /// Succeeds only if the output has all records that were asked for.
     fn verdict(&self, ended: Result<()>) -> Result<()> {
-        let (channel, unread, held) = (self.consume.channel.clone(), self.unread(), self.held);
+        let channel = self.consume.channel.clone();
+        let unread = self.unread();
+        let held = self.held;
         let cause = match ended {
             Err(CliError::Interrupted) if self.search.follows => None,
             Err(CliError::Interrupted) => Some("it was interrupted".to_owned()),
@@ -285,6 +305,7 @@ impl Searching<'_> {
             Err(error) => Some(error.to_string()),
             Ok(()) => None,
         };
+
         let missing =
             |missing: &UnavailablePartitions| format!("{}: {}", named(&missing.partitions), missing.reason);
         if let Some(cause) = cause.or_else(|| self.unavailable.as_ref().map(missing)) {
@@ -297,6 +318,7 @@ impl Searching<'_> {
                 why: "the warnings have the causes",
             });
         }
+
         let why = "an open transaction holds them back: repeat the search later, or add --uncommitted";
         if held > 0 && !self.search.follows {
             if self.found == 0 || self.output.is_json() && self.wanted > 0 {
@@ -309,8 +331,8 @@ impl Searching<'_> {
 
     /// The flags that continue the search. An age would mean another time then.
     fn continuation(&self) -> String {
-        let (Search { filter, backward, position, .. }, has_last) =
-            (&self.search, self.consume.search.last.is_some());
+        let Search { filter, backward, position, .. } = &self.search;
+        let has_last = self.consume.search.last.is_some();
         // The last records are known only if all partitions take part from the beginning.
         let is_useful = !has_last || *backward && self.unavailable.is_none();
         let Some(position) = position.as_ref().filter(|_| is_useful) else { return String::new() };
@@ -319,6 +341,7 @@ impl Searching<'_> {
             filter.until.map(|until| format!(" --until {}", times::rfc3339(until))),
             backward.then(|| format!(" --last {}", self.wanted)),
         ];
+
         format!(
             " and add:{} --continue {}",
             flags.into_iter().flatten().collect::<String>(),

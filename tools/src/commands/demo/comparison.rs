@@ -39,6 +39,7 @@ impl<R: Read> Comparison<R> {
         if expected.as_ref().is_some_and(|line| line.value() == value) {
             return Ok(());
         }
+
         self.identical = false;
         if let Some(line) = expected {
             self.note(line.value(), 1);
@@ -53,6 +54,7 @@ impl<R: Read> Comparison<R> {
             self.identical = false;
             self.note(line.value(), 1);
         }
+
         let sum = |sign: i64| {
             let counts = self.open.values().map(|count| u64::try_from(count * sign).unwrap_or(0));
             counts.sum()

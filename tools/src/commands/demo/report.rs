@@ -55,6 +55,7 @@ impl Report {
         if self.acknowledged != self.sent.records {
             broken.push(format!("{} of {} records were acknowledged", self.acknowledged, self.sent.records));
         }
+
         for NodeReport { node, verdict, .. } in &self.nodes {
             if verdict.lost > 0 {
                 broken.push(format!("node {node} lost {}", verdict.lost));
@@ -66,6 +67,7 @@ impl Report {
                 broken.push(format!("node {node} has the records in another order"));
             }
         }
+
         if !self.chains_equal() {
             broken.push("the replicas' chains differ".to_owned());
         }
@@ -129,6 +131,7 @@ impl Answer for Report {
             ),
             None => "nothing was acknowledged after the kill".to_owned(),
         };
+
         let Self { acknowledged, acknowledged_bytes: bytes, seconds, retries, killed, killed_at, .. } = self;
         let chains = if self.chains_equal() { "equal" } else { "DIFFERENT" };
         format!(

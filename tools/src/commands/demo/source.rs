@@ -35,6 +35,7 @@ impl Source {
         if let Some(path) = named {
             return Ok(Self { path });
         }
+
         let built_from = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
         let found = [WHOLE_YEAR, EXTRACT]
             .iter()

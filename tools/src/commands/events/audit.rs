@@ -39,6 +39,7 @@ async fn read(client: &Client, count: u64) -> Result<Vec<Event>, ClientError> {
     let first = Start::Offset(start.max(Offset(end.get().saturating_sub(count))));
     let mut consumer = client.consumer_of_log(AUDIT_CHANNEL, log, first, ConsumerOptions::default()).await?;
     let mut events = Vec::new();
+
     while consumer.position() < end {
         events.extend(
             consumer.poll().await?.records.iter().filter_map(|record| event_of(record.value.as_ref()?)),

@@ -144,6 +144,7 @@ impl Selection {
                 letters,
             })
         };
+
         let mut all: Vec<Queue> = all.filter_map(named).collect();
         if let Some(channel) = &self.channel {
             all.retain(|queue| {
@@ -155,6 +156,7 @@ impl Selection {
                 return Err(CliError::NoQueue { name: self.name.clone(), place });
             }
         }
+
         all.retain(|queue| queue.letters != Some(0));
         all.sort_unstable_by(|one, other| (&one.channel, one.log).cmp(&(&other.channel, other.log)));
         Ok(all)
@@ -227,13 +229,16 @@ fn check_finished(unfinished: &[Unfinished], outcome: Outcome) -> Result<()> {
 
 pub(super) async fn list(client: &Client, List { selection, max }: List, output: &Output) -> Result<()> {
     let (known, unfinished) = by_answer(selection.queues(client).await?);
-    let (names, only, mut letters) = (channel_names(client).await?, selection.offset.map(Offset), Vec::new());
+    let names = channel_names(client).await?;
+    let only = selection.offset.map(Offset);
+    let mut letters = Vec::new();
     let admin = online::admin(client);
+
     for queue in &known {
         for info in queue.read(&admin, only, max.saturating_sub(letters.len())).await? {
             let DeadLetterInfo { offset, deliveries, reason, letter, written_at, report } = info;
-            let (report, text) =
-                (report.unwrap_or_default(), |text: String| (!text.is_empty()).then_some(text));
+            let report = report.unwrap_or_default();
+            let text = |text: String| (!text.is_empty()).then_some(text);
             letters.push(Letter {
                 record: queue.place(offset),
                 deliveries,
@@ -252,10 +257,13 @@ pub(super) async fn list(client: &Client, List { selection, max }: List, output:
             });
         }
     }
-    let (result, shown) = (check_finished(&unfinished, Outcome::NotCommitted), wide(letters.len()));
+
+    let result = check_finished(&unfinished, Outcome::NotCommitted);
+    let shown = wide(letters.len());
     if result.is_ok() && max > 0 {
         selection.check_found(shown)?;
     }
+
     let total = known.iter().filter_map(|queue| queue.letters).fold(0, u64::saturating_add).max(shown);
     output.print(&Listed { group: selection.name, total, dead_letters: letters, unfinished });
     result
@@ -297,7 +305,9 @@ async fn settle(
         Ok::<_, CliError>((queue, settled, error))
     };
     let mut report = Report { group: selection.name.clone(), unfinished, ..Report::default() };
-    let (mut done, mut outcome) = (0, Outcome::NotCommitted);
+    let mut done = 0;
+    let mut outcome = Outcome::NotCommitted;
+
     for (queue, settled, error) in each(known, ASKED_AT_ONCE, settle).await? {
         done += wide(settled.done.len());
         report.gone += wide(settled.gone.len());
@@ -308,9 +318,11 @@ async fn settle(
             report.unfinished.push(queue.unfinished(as_cause(&error.to_string())));
         }
     }
+
     if done > 0 || report.gone > 0 {
         outcome = Outcome::Unknown;
     }
+
     let result = check_finished(&report.unfinished, outcome).and(match report.gone {
         0 => selection.check_found(done),
         records => Err(CliError::RecordsGone { records }),
@@ -319,6 +331,7 @@ async fn settle(
         DeadLetterAction::Retry => report.retried = Some(done),
         DeadLetterAction::Discard => report.discarded = Some(done),
     }
+
     report.failure = result.as_ref().err().map(|error| Failure::new(error, error.outcome()));
     output.print(&report);
     result

@@ -31,6 +31,7 @@ pub(super) async fn one(client: &Client, name: String, consent: Consent, output:
         output.show(&printable(&format!("deleted share group {name}")), &json!({ "group": name }));
         return Ok(());
     };
+
     if consent.is_needed() {
         ask_for_consumer_group(client, &name, &group).await?;
     }
@@ -51,7 +52,8 @@ async fn ask_for_consumer_group(client: &Client, name: &str, group: &ConsumerGro
 
 async fn ask_for_share_group(client: &Client, name: &str, group: &ShareGroupInfo) -> Result<()> {
     let sum = |count: fn(&QueueInfo) -> u64| group.queues.iter().map(count).fold(0, u64::saturating_add);
-    let (jobs, letters) = (sum(QueueInfo::unfinished), sum(|queue| queue.dead_letters));
+    let jobs = sum(QueueInfo::unfinished);
+    let letters = sum(|queue| queue.dead_letters);
     let size =
         format!("{} queues with {jobs} unfinished jobs and {letters} dead letters", group.queues.len());
     let facts = vec![
@@ -81,6 +83,7 @@ pub(super) async fn empty(
         let unused = groups.into_iter().filter(|group| group.members == 0 && group.name.starts_with(prefix));
         chosen.push((stored_by, unused.map(|group| group.name).collect::<Vec<_>>()));
     }
+
     let mut names: Vec<String> = chosen.iter().flat_map(|(_, names)| names.clone()).collect();
     let planned = names.len();
     if apply && planned > 0 && consent.is_needed() {
@@ -95,8 +98,10 @@ pub(super) async fn empty(
         let state = format!("some of the {planned} consumer groups may be deleted");
         names = deleted.map_err(|cause| CliError::Incomplete { state, cause: cause.to_string() })?.concat();
     }
+
     names.sort();
-    let (count, kept) = (names.len(), planned.saturating_sub(names.len()));
+    let count = names.len();
+    let kept = planned.saturating_sub(names.len());
     let mut lines = listed(&names);
     lines.push(match (apply, planned, kept) {
         (_, 0, _) => "found no consumer group without members".to_owned(),

@@ -20,6 +20,7 @@ pub(super) async fn describe(client: &Client, name: String, output: &Output) -> 
         };
         return queues::describe(client, &name, group, output).await;
     };
+
     let Some(GroupLagDetail { lag, partitions }) = client.admin().group_lag(&name).await? else {
         return Err(OperationError::NoGroup { name }.into());
     };
@@ -30,12 +31,18 @@ pub(super) async fn describe(client: &Client, name: String, output: &Output) -> 
         Some(((names.get(&found.log.generation)?.as_str(), found.log.partition.get()), member))
     });
     let readers: BTreeMap<(&str, u32), &ConsumerMemberInfo> = readers.collect();
-    let (mut rows, mut views, mut errors) = (Vec::new(), Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut views = Vec::new();
+    let mut errors = String::new();
+
     for PartitionLag { channel, partition, committed, end, records, seconds } in &partitions {
         let member = readers.get(&(channel.as_str(), *partition));
         let [client, host] = [member.map(|one| &one.client), member.map(|one| &one.host)].map(or_dash);
-        let (read, high, unread) = (or_dash(*committed), or_unknown(*end), or_unknown(*records));
+        let read = or_dash(*committed);
+        let high = or_unknown(*end);
+        let unread = or_unknown(*records);
         rows.push(row(&[channel, partition, &read, &high, &unread, &behind(*seconds), &client, &host]));
+
         let error = end.is_none().then_some(queues::NO_ANSWER);
         errors.extend(error.map(|error| format!("\nchannel {channel}, partition {partition}: {error}")));
         let view = json!({
@@ -50,8 +57,11 @@ pub(super) async fn describe(client: &Client, name: String, output: &Output) -> 
         });
         views.push(with(view, "error", error));
     }
+
     let head = ["channel", "partition", "committed", "end", "lag", "behind", "client", "host"];
-    let (count, unread, age) = (members.len(), or_unknown(lag.records), behind(lag.seconds));
+    let count = members.len();
+    let unread = or_unknown(lag.records);
+    let age = behind(lag.seconds);
     let title = printable(&format!("group {name}: {state}, members {count}, lag {unread}, behind {age}"));
     let members = members.iter().map(|member| {
         let view = json!({ "id": member.id, "client": member.client, "host": member.host });

@@ -35,6 +35,7 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let measured =
         |GroupLag { name, state, members, .. }: GroupLag| ConsumerGroupSummary { name, state, members };
     let measured: Vec<_> = lags.iter().cloned().map(measured).collect();
+
     // A coordinator that has just been missed would delay the list until its timeout.
     let current = if complete { current_groups(client, &measured).await } else { None };
     let wait = if current.is_some() { Duration::MAX } else { SHARE_GROUPS_WAIT };
@@ -42,7 +43,9 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let complete = current.is_some() && shared.is_some();
     let groups = current.unwrap_or(measured);
     let lags: BTreeMap<&str, &GroupLag> = lags.iter().map(|lag| (lag.name.as_str(), lag)).collect();
-    let (mut rows, mut listed) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut listed = Vec::new();
+
     for ConsumerGroupSummary { name, state, members } in groups {
         let (lag, seconds) = lags.get(name.as_str()).map_or((None, None), |lag| (lag.records, lag.seconds));
         rows.push(row(&[&name, &state, &members, &or_unknown(lag), &behind(seconds)]));
@@ -50,6 +53,7 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
             json!({ "group": name, "state": state, "members": members, "lag": lag, "lag_seconds": seconds }),
         );
     }
+
     let mut text = table(&["group", "state", "members", "lag", "behind"], rows);
     let shared = match shared {
         Some(shared) if !shared.is_empty() => {
@@ -70,7 +74,9 @@ fn with_numbers(groups: &[ShareGroupSummary], usage: &QueueUsage) -> (String, Ve
     let known =
         usage.subscriptions.iter().filter_map(|one| Some(((&one.group, &one.channel), one.totals.as_ref()?)));
     let known: BTreeMap<_, &QueueTotals> = known.collect();
-    let (mut rows, mut views) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut views = Vec::new();
+
     for ShareGroupSummary { name, channels } in groups {
         let mut subscriptions = Vec::new();
         for channel in channels {
@@ -79,15 +85,18 @@ fn with_numbers(groups: &[ShareGroupSummary], usage: &QueueUsage) -> (String, Ve
             let seconds = totals.and_then(|all| all.oldest_seconds);
             let cells = counts.iter().map(|(_, count)| or_unknown(*count)).chain([behind(seconds)]);
             rows.push(row(&[name, channel]).into_iter().chain(cells).collect());
+
             let fields = counts.into_iter().chain([("oldest_seconds", seconds)]);
             let mut view: Map<String, Value> =
                 fields.map(|(name, value)| (name.to_owned(), value.into())).collect();
             view.insert("channel".to_owned(), channel.as_str().into());
             subscriptions.push(view);
         }
+
         rows.extend(channels.is_empty().then(|| row(&[name, &"-"])));
         views.push(json!({ "group": name, "channels": channels, "subscriptions": subscriptions }));
     }
+
     let labels = COUNTS.map(|(name, _)| name.replace('_', " "));
     let labels = labels.iter().map(String::as_str);
     let head: Vec<&str> = ["share group", "channel"].into_iter().chain(labels).chain(["oldest"]).collect();

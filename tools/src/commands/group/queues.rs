@@ -91,6 +91,7 @@ pub(super) async fn configure(client: &Client, configure: Configure, output: &Ou
     if is_new && client.admin().consumer_group(&name).await?.is_some() {
         return Err(CliError::NoShareGroup { name });
     }
+
     // The last value of a setting counts.
     let set = Vec::from_iter(BTreeMap::from_iter(set));
     if is_new && !kafka_defaults {
@@ -100,6 +101,7 @@ pub(super) async fn configure(client: &Client, configure: Configure, output: &Ou
             created => created?,
         }
     }
+
     let target = set.iter().find(|(name, value)| name == DEAD_LETTER_CHANNEL && !value.is_empty()).cloned();
     client.admin().configure_share_group(&name, set, reset).await?;
     let mut warning = None;
@@ -108,6 +110,7 @@ pub(super) async fn configure(client: &Client, configure: Configure, output: &Ou
     {
         warning = Some(format!("dead letters wait for their channel: run `tidelog channel create {target}`"));
     }
+
     let text = printable(&format!("{} share group {name}", if is_new { "created" } else { "configured" }));
     output.show_with_warning(&text, json!({ "group": name, "created": is_new }), warning.as_deref());
     Ok(())
@@ -120,24 +123,31 @@ pub(super) async fn describe(
     output: &Output,
 ) -> Result<()> {
     let ShareGroupInfo { channels, settings, members, queues, unknown } = group;
-    let (names, now) = (channel_names(client).await?, times::now());
+    let names = channel_names(client).await?;
+    let now = times::now();
     let place = |log: LogId| (or_unknown(names.get(&log.generation)), log.partition);
     let known = queues.iter().map(|queue| (place(queue.log), Some(queue)));
     let all: BTreeMap<_, _> = known.chain(unknown.iter().map(|log| (place(*log), None))).collect();
     let age = |queue: &QueueInfo| {
         queue.oldest.map(|oldest| u64::try_from(now.get().saturating_sub(oldest.get()) / 1000).unwrap_or(0))
     };
-    let (mut rows, mut views, mut notes) = (Vec::new(), Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut views = Vec::new();
+    let mut notes = String::new();
+
     for ((channel, partition), queue) in all {
-        let (counts, seconds) = (COUNTS.map(|(_, count)| queue.map(count)), queue.and_then(age));
+        let counts = COUNTS.map(|(_, count)| queue.map(count));
+        let seconds = queue.and_then(age);
         let mut cells = row(&[&channel, &partition]);
         cells.extend(counts.map(or_unknown));
         cells.push(age_text(queue.is_some_and(|queue| queue.unfinished() == 0), seconds));
         rows.push(cells);
-        let (trouble, error) =
-            (queue.and_then(|queue| queue.trouble.as_deref()), queue.is_none().then_some(NO_ANSWER));
+
+        let trouble = queue.and_then(|queue| queue.trouble.as_deref());
+        let error = queue.is_none().then_some(NO_ANSWER);
         let note = |text: &str| format!("\nchannel {channel}, partition {partition}: {}", printable(text));
         notes.extend(trouble.or(error).map(note));
+
         let unclaimed = queue.and_then(|queue| queue.unclaimed);
         notes.extend(unclaimed.map(|offset| note(&format!("no group takes offset {offset}: {KEPT}"))));
         let view = json!({
@@ -152,6 +162,7 @@ pub(super) async fn describe(
         });
         views.push(with(with_counts(view, counts), "error", error));
     }
+
     let is_known = unknown.is_empty();
     let sums =
         COUNTS.map(|(_, count)| is_known.then(|| queues.iter().map(count).fold(0, u64::saturating_add)));
@@ -170,9 +181,11 @@ pub(super) async fn describe(
         table(&head, rows)
     )];
     let listed = members.iter().map(|one| row(&[&one.id, &one.client, &one.host]));
+
     parts.extend((!members.is_empty()).then(|| table(&["member", "client", "host"], listed)));
     let shown = settings.iter().filter(|setting| setting.is_enforced || setting.is_set);
     parts.extend((!settings.is_empty()).then(|| settings_table(shown)));
+
     let members = members.iter().map(|one| json!({ "id": one.id, "client": one.client, "host": one.host }));
     let json = json!({
         "group": name,

@@ -13,13 +13,15 @@ use crate::output::{Output, or_dash, row, table};
 
 /// Plans the reset, and carries it out with `--apply`.
 pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Result<()> {
-    let (Reset { name, to, channel, partition, apply }, admin) = (reset, online::admin(client));
+    let Reset { name, to, channel, partition, apply } = reset;
+    let admin = online::admin(client);
     let to = match to {
         Start::Earliest => ResetTo::Earliest,
         Start::Latest => ResetTo::Latest,
         Start::Time(time) => ResetTo::Time(time),
         Start::Offset(offset) => ResetTo::Offset(offset),
     };
+
     let reset = reset_offsets::Reset { to, channel, partition: partition.map(Partition) };
     let Plan { kind, members, offsets } = reset_offsets::plan(&admin, &name, reset, ASKED_AT_ONCE).await?;
     if apply {
@@ -28,12 +30,15 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
             .await
             .map_err(|unfinished| failure(unfinished, offsets.len()))?;
     }
-    let (mut rows, mut steps) = (Vec::new(), Vec::new());
+
+    let mut rows = Vec::new();
+    let mut steps = Vec::new();
     for PlannedOffset { channel, log, committed, to } in offsets {
         let partition = log.partition;
         rows.push(row(&[&channel, &partition, &or_dash(committed), &to]));
         steps.push(json!({ "channel": channel, "partition": partition, "committed": committed, "to": to }));
     }
+
     let count = steps.len();
     let last = match (apply, members) {
         (true, _) => format!("set {count} offsets"),
@@ -43,6 +48,7 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
             "planned {count} offsets; stop the {members} members of the group, then repeat the command with --apply"
         ),
     };
+
     let text = format!("{}\n{last}", table(&["channel", "partition", "committed", "new offset"], rows));
     let json = json!({ "group": name, "applied": apply, "members": members, "partitions": steps });
     output.show(&text, &json);
@@ -55,6 +61,7 @@ fn failure(Unfinished { done, cause }: Unfinished, all: usize) -> CliError {
     if done == 0 && !is_unknown {
         return cause.into();
     }
+
     let state = format!(
         "some of the {all} offsets may be set and others not ({done} are set for sure), so keep consumers and workers stopped"
     );

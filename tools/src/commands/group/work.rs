@@ -114,8 +114,11 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
     let group = work.group.clone().unwrap_or_else(|| work.channel.clone());
     let worker = Box::pin(client.worker(&work.channel, WorkerOptions::new(&group))).await?;
     process::allow_files_for(work.jobs);
+
     let (guard, mut guard_process) = Guard::start().await.map_err(|source| CliError::Runtime { source })?;
-    let (channel, command, stop) = (work.channel.clone(), work.command.clone(), Stop::follow(work.grace));
+    let channel = work.channel.clone();
+    let command = work.command.clone();
+    let stop = Stop::follow(work.grace);
     let supervisor = Arc::new(Supervisor {
         worker,
         launcher: Launcher { channel, group, command, keeps_stdout: output.is_json() },
@@ -124,6 +127,7 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
         timeout: work.timeout.unwrap_or(Duration::MAX),
         offers_accept: AtomicBool::new(false),
     });
+
     let mut shift = Shift {
         work: &work,
         client,
@@ -137,31 +141,37 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
         warned: None,
         summary: Summary::default(),
     };
+
     let working = async {
         if let Err(error) = shift.take_jobs().await {
             stop.fail(Phase::Finishing, error);
         }
+
         shift.report_ended();
         while let Some(ended) = shift.running.join_next().await {
             shift.report(ended.ok());
         }
+
         tokio::select! {
             () = supervisor.worker.close() => {}
             () = stop.reached(Phase::Killing) => {}
         }
     };
+
     let guarding = async {
         drop(guard_process.wait().await);
         let source = io::Error::other("the process `tidelog work-guard` has ended, so no job may run");
         stop.fail(Phase::Killing, CliError::Runtime { source });
         std::future::pending::<()>().await;
     };
+
     tokio::select! {
         () = guarding => {}
         () = Box::pin(working) => {}
     }
     supervisor.guard.close().await;
     drop(timeout(GUARD_WAIT, guard_process.wait()).await);
+
     let mut summary = shift.summary;
     let result = match (stop.take_error(), summary.unconfirmed) {
         (None | Some(CliError::Interrupted | CliError::ReaderGone), jobs @ 1..) => {
@@ -169,6 +179,7 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
         }
         (error, _) => error.map_or(Ok(()), Err),
     };
+
     summary.failure = result.as_ref().err().map(|error| Failure::new(error, error.outcome()));
     summary.print(output);
     result
@@ -183,6 +194,7 @@ impl Shift<'_> {
             if self.left() == 0 || self.supervisor.stop.has_begun() {
                 return Ok(());
             }
+
             let free = self.free();
             if free == 0 {
                 if let Some(job) = self.wait_for_slot().await {
@@ -190,6 +202,7 @@ impl Shift<'_> {
                 }
                 continue;
             }
+
             let asked = Instant::now();
             match self.supervisor.worker.take_within(free, TURN_WAIT).await {
                 Ok(jobs) if jobs.is_empty() => {
@@ -238,11 +251,14 @@ impl Shift<'_> {
     async fn accept_and_take(&mut self, mut job: Job) -> Result<()> {
         self.lift_limit(job.jobs_max.take());
         self.note_ended();
-        let (supervisor, free, asked) = (self.supervisor.clone(), self.free(), Instant::now());
+        let supervisor = self.supervisor.clone();
+        let free = self.free();
+        let asked = Instant::now();
         if free == 0 || supervisor.stop.has_begun() {
             self.running.spawn(supervisor.accept(job));
             return Ok(());
         }
+
         let (accepted, taken) = supervisor.worker.accept_and_take(slice::from_ref(&job), free).await;
         match accepted {
             Ok(()) => {
@@ -250,6 +266,7 @@ impl Shift<'_> {
             }
             Err(_) => drop(self.running.spawn(supervisor.accept(job))),
         }
+
         match taken {
             Ok(jobs) => self.start(jobs, asked).await,
             Err(error) => self.endure(error).await?,
@@ -270,11 +287,13 @@ impl Shift<'_> {
             Some(limit) => (!surplus.is_empty()).then(|| Awaited::begin(limit, self.awaited, Instant::now())),
             None => self.awaited.and_then(Awaited::after_take),
         };
+
         for job in jobs {
             self.limits.extend(job.jobs_max);
             self.running.spawn(self.supervisor.clone().run(job, asked));
             self.started += 1;
         }
+
         // A return is no failure.
         if let Err(error) = self.supervisor.worker.acknowledge(&surplus, AcknowledgeType::Return).await {
             warn(&format!(
@@ -301,7 +320,8 @@ impl Shift<'_> {
 
     /// Whether the leaders of all partitions report that the group has finished every record.
     async fn is_empty(&mut self) -> Result<bool> {
-        let (client, supervisor) = (self.client, self.supervisor.clone());
+        let client = self.client;
+        let supervisor = self.supervisor.clone();
         let Launcher { channel, group, .. } = &supervisor.launcher;
         let asking = async { Ok((client.admin().share_group(group).await?, client.channel(channel).await?)) };
         let (group, channel) = tokio::select! {
@@ -311,6 +331,7 @@ impl Shift<'_> {
             },
             () = supervisor.stop.reached(Phase::Finishing) => return Ok(false),
         };
+
         let mut queues = group.map(|group| group.queues).unwrap_or_default();
         queues.retain(|queue| queue.log.generation == channel.generation);
         if let Some((log, trouble)) =
@@ -330,6 +351,7 @@ impl Shift<'_> {
         {
             return Err(error.into());
         }
+
         self.warn(format!("{error}; the worker keeps trying"));
         tokio::time::sleep(PAUSE).await;
         Ok(())
@@ -371,9 +393,13 @@ impl Shift<'_> {
             JobOutcome::Lost => (&mut self.summary.lost, "lost"),
             JobOutcome::Unconfirmed => (&mut self.summary.unconfirmed, "unconfirmed"),
         };
+
         *count += 1;
-        let (partition, offset, delivery) = (job.log.partition, job.record.offset, job.deliveries);
+        let partition = job.log.partition;
+        let offset = job.record.offset;
+        let delivery = job.deliveries;
         let reason = (verdict != JobOutcome::Accepted).then_some(reason);
+
         if self.output.is_json() {
             let json = json!({ "partition": partition, "offset": offset, "delivery_count": delivery, "result": result });
             self.output.show("", &with(json, "reason", reason));
@@ -389,6 +415,7 @@ impl Summary {
         if output.is_json() {
             return output.show("", &json!(self));
         }
+
         let Self { accepted, released, rejected, returned, lost, unconfirmed, .. } = self;
         let rare = [("returned", returned), ("lost", lost), ("unconfirmed", unconfirmed)].into_iter();
         let rare: String =

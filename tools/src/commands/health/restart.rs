@@ -36,10 +36,12 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
             | FindingKind::MirrorUnproven
             | FindingKind::MirrorBehind
     );
+
     // A node starts without the provider, and only a restart can correct its settings.
     let is_of_provider = finding.kind == FindingKind::OidcKeysStale;
     // Nodes disagree while their files change one after the other, and a restart gives a node its secret.
     let is_of_files = matches!(finding.kind, FindingKind::SettingsDiffer | FindingKind::SettingUnusable);
+
     // A restart endangers no older backup, and the next leader catches up.
     let is_of_schedule = finding.kind == FindingKind::BackupMissed;
     finding.level == Level::Healthy

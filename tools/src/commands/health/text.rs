@@ -29,6 +29,7 @@ pub(crate) fn head(health: &Health) -> String {
     if health.current {
         return head;
     }
+
     let node = health.node;
     format!("{head}\nas node {node} sees it without a majority: newer channels and nodes may be missing")
 }
@@ -42,11 +43,13 @@ pub(crate) fn finding(finding: &Finding, now: TimestampMs) -> String {
         let seconds = u64::try_from(now.get().saturating_sub(since.get()) / 1000).unwrap_or(0);
         field("since", &format!("{} ({} ago)", to_the_second(since), rough_duration(seconds)))
     }));
+
     match affected.partition_count {
         0 => {}
         1 => lines.push(field("affected", &format!("1 partition: {affected}"))),
         count => lines.push(field("affected", &format!("{count} partitions: {affected}"))),
     }
+
     lines.extend(evidence.iter().map(|line| field("evidence", line)));
     lines.extend((!risk.is_empty()).then(|| field("at risk", risk)));
     lines.push(next_step(next));
@@ -96,6 +99,7 @@ mod tests {
             next: NextStep::Run { command: "tidelog up".to_owned(), effect: "starts node 1".to_owned() },
             loss: None,
         };
+
         let health = Health {
             level: Level::Unavailable,
             node: NodeId(0),
@@ -106,6 +110,7 @@ mod tests {
             nodes: Vec::new(),
             groups: Vec::new(),
         };
+
         let expected = r"health: unavailable
 loss budget: something is unavailable already, or may be; the next lost disk can lose records
 as node 0 sees it without a majority: newer channels and nodes may be missing

@@ -76,15 +76,18 @@ impl Receiver {
         end: Offset,
         too_short: &str,
     ) -> Result<()> {
-        let (log, first) = (self.log, self.first);
+        let log = self.log;
+        let first = self.first;
         if end == first {
             return Ok(());
         }
+
         let start = self.client.offset_at(&self.channel, log, OffsetSpec::Earliest).await?;
         if start > first {
             let why = format!("the records before offset {start} are removed, so they cannot be compared");
             return Err(OperationError::SourceMismatch { log, offset: first, why }.into());
         }
+
         let options = ConsumerOptions { uncommitted: true, ..ConsumerOptions::default() };
         let mut consumer =
             self.client.consumer(&self.channel, log.partition.get(), Start::Offset(first), options).await?;
@@ -95,6 +98,7 @@ impl Receiver {
             if waiting.is_empty() {
                 waiting.extend(next_records(&mut consumer).await?.records);
             }
+
             let record = waiting.pop_front().ok_or(CliError::Stalled { log, offset, end: offset.plus(1) })?;
             if record.value != line.record.value || record.key != line.record.key {
                 return Err(differs("the record differs from the stream").into());
@@ -117,6 +121,7 @@ pub(super) async fn import(
     let resumed_at = receiver.settled_end().await?;
     let mut lines = input.open()?;
     Box::pin(receiver.compare(&mut lines, resumed_at, "the stream has fewer records")).await?;
+
     let existed = receiver.records(resumed_at);
     let bar = progress::waiting("importing");
     let chunks = read_ahead(lines, BATCH_RECORDS)?;
@@ -127,12 +132,14 @@ pub(super) async fn import(
     if let Some(failure) = sent.failure {
         return Err(failure);
     }
+
     let end = receiver.settled_end().await?;
     let appended = sent.summary.records;
     if end.get() != resumed_at.get() + appended {
         let why = format!("it ends at {end} after an import of {} records", resumed_at.get() + appended);
         return Err(OperationError::SourceMismatch { log, offset: end, why }.into());
     }
+
     let proof = match input.file() {
         Some(_) => {
             let mut lines = input.open()?;
@@ -141,6 +148,7 @@ pub(super) async fn import(
         }
         None => "all records were acknowledged; standard input cannot be read again to compare them",
     };
+
     let records = receiver.records(end);
     let channel = receiver.channel;
     Ok(ImportedLines { channel, log: log.to_string(), resumed_at: existed, appended, records, proof })

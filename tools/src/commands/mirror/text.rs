@@ -41,6 +41,7 @@ pub(super) fn plan(plan: &MirrorPlan) -> String {
         verdicts(plan, PlanSubject::User, &[], &|_| Vec::new()),
         format!("disk space: {} for all replicas, {} free", size(plan.needed_bytes), size(plan.free_bytes)),
     ];
+
     lines.extend(plan.rules.iter().map(|rule| format!("permission: {}", printable(rule))));
     lines.extend(plan.omitted.iter().map(omission));
     lines.extend(problems("warning", &plan.warnings));
@@ -129,7 +130,8 @@ pub(super) fn lag(lag: MirrorLag) -> String {
 }
 
 pub(super) fn status(status: &MirrorStatus) -> String {
-    let (spec, acls) = (&status.spec, if status.spec.acls { "; ACLs" } else { "" });
+    let spec = &status.spec;
+    let acls = if status.spec.acls { "; ACLs" } else { "" };
     let rate = spec.rate.map(|rate| format!("; up to {}/s", HumanBytes(rate))).unwrap_or_default();
     let has_copies = status.channels.iter().any(|channel| channel.promotion.is_none());
     let mut lines = vec![
@@ -141,12 +143,14 @@ pub(super) fn status(status: &MirrorStatus) -> String {
         format!("source: cluster {}", printable(&status.cluster_id)),
         format!("copies: topics {}; groups {}{acls}{rate}", list(&spec.topics), list(&spec.groups)),
     ];
+
     if status.state != MirrorState::Promoted {
         lines.push(format!("topics, settings and group offsets as of: {}", time(status.synced_at)));
     }
     if status.channels.iter().any(|channel| channel.promotion.is_some()) {
         lines.push(format!("last look for later records at the source: {}", time(status.watched_at)));
     }
+
     let head = ["channel", "partitions", "state", "missing offsets", "lag", "complete up to"];
     let mut parts = vec![lines.join("\n"), table(&head, status.channels.iter().map(channel_row))];
     parts.extend(status.channels.iter().any(|channel| !channel.copies.is_empty()).then(|| copies(status)));
@@ -161,7 +165,9 @@ fn channel_row(channel: &MirroredChannelStatus) -> Vec<String> {
         let state = format!("{} ({})", lag.state.name(), promotion.kind.name());
         return row(&[name, partitions, &state, &"-", &"-", &"-"]);
     }
-    let (offsets, age) = (or_unknown(lag.offsets), or_unknown(lag.ms.map(milliseconds)));
+
+    let offsets = or_unknown(lag.offsets);
+    let age = or_unknown(lag.ms.map(milliseconds));
     row(&[name, partitions, &lag.state.name(), &offsets, &age, &time(lag.complete_at)])
 }
 
@@ -171,7 +177,8 @@ fn copies(status: &MirrorStatus) -> String {
         for CopyInfo { log, state, start, end, open_transactions: open, source_end, complete_at, .. } in
             &channel.copies
         {
-            let (source_end, complete) = (or_unknown(*source_end), time(*complete_at));
+            let source_end = or_unknown(*source_end);
+            let complete = time(*complete_at);
             rows.push(row(&[
                 &channel.name,
                 &log.partition,
@@ -218,6 +225,7 @@ fn cutovers(status: &MirrorStatus) -> String {
         });
         return table(&["channel", "partition", "copy's end", "source was"], rows);
     }
+
     let rows = promoted_logs(status).map(|(name, partition, how, log)| {
         let missing = log
             .end
@@ -253,6 +261,7 @@ pub(super) fn promotion(status: &MirrorStatus) -> String {
         }
         false => "",
     };
+
     let mut lines = vec![cutovers(status), String::new()];
     lines.extend(problems("warning", &status.problems));
     lines.push(format!("{outcome}{watch}"));
@@ -288,6 +297,7 @@ pub(super) fn job(report: &JobReport, ok: &str, verdict: &str) -> String {
         let line = |message| printable(&format!("{}, partition {}: {message}", one.channel, one.partition));
         lines.extend(one.result.messages.iter().map(line));
     }
+
     for check in &report.checks {
         lines.push(match (check.outcome, check.compared) {
             (JobOutcome::Ok, 0) => format!("{}: nothing compared", check.subject),
@@ -295,6 +305,7 @@ pub(super) fn job(report: &JobReport, ok: &str, verdict: &str) -> String {
         });
         lines.extend(check.messages.iter().map(|message| format!("  {}", printable(message))));
     }
+
     let commits = report.partitions.iter().map(|one| one.result.groups).fold(0, u64::saturating_add);
     lines.extend((commits > 0).then(|| format!("translated offsets of groups: {commits}")));
     lines.extend((report.outcome() == JobOutcome::Ok).then(|| verdict.to_owned()));

@@ -67,6 +67,7 @@ impl Condition {
             partition.is_none() && info.partitions.len() > 1,
             "--if-end needs --partition in this channel",
         )?;
+
         let log = client.appender(channel, partition.unwrap_or(0)).await?.log();
         if self.generation.map(Generation).is_some_and(|expected| expected != log.generation) {
             return Err(ClientError::ChannelChanged { channel: channel.to_owned() }.into());

@@ -115,6 +115,7 @@ impl<R: Read> Lines<R> {
         if self.line == 0 && self.syntax.has_header {
             self.parse(None)?;
         }
+
         let column = if let Some(Key::Column(column)) = self.syntax.key { Some(column) } else { None };
         let Some(mut record) = self.parse(column)? else { return Ok(None) };
         match self.syntax.key {
@@ -163,7 +164,8 @@ impl<R: Read> Lines<R> {
 
     /// The next row of CSV. Empty lines are no rows.
     fn next_row(&mut self, key_column: Option<u32>) -> Result<Option<NewRecord>, Problem> {
-        let (mut bytes, mut row) = (Vec::new(), csv::Row::default());
+        let mut bytes = Vec::new();
+        let mut row = csv::Row::default();
         while self.append_line(&mut bytes, LINE_BYTES_MAX)? {
             if self.line == 1 && bytes.starts_with(BYTE_ORDER_MARK) {
                 bytes.drain(..BYTE_ORDER_MARK.len());
@@ -230,7 +232,8 @@ fn read_chunk<R: Read>(
     lines: &mut Lines<R>,
     records_max: usize,
 ) -> (Vec<Line>, Option<Result<(), InputError>>) {
-    let (mut chunk, full_at) = (Vec::new(), lines.bytes_read + CHUNK_BYTES);
+    let mut chunk = Vec::new();
+    let full_at = lines.bytes_read + CHUNK_BYTES;
     while chunk.len() < records_max && lines.bytes_read < full_at {
         match lines.read() {
             Ok(Some(line)) => chunk.push(line),
@@ -271,7 +274,8 @@ mod tests {
 
     /// The records of an input, and the text of the error that ends it.
     fn parsed(input: impl Read, syntax: Syntax) -> (Vec<NewRecord>, String) {
-        let (mut lines, mut records) = (Lines::new(input, syntax), Vec::new());
+        let mut lines = Lines::new(input, syntax);
+        let mut records = Vec::new();
         loop {
             match lines.read() {
                 Ok(Some(line)) => records.push(line.record),

@@ -53,6 +53,7 @@ impl Summary {
         self.bytes += bytes;
         self.first_offset = Some(self.first_offset.map_or(offset, |first| first.min(offset)));
         self.last_offset = self.last_offset.max(Some(offset));
+
         let at = self.partitions.partition_point(|sum| sum.partition < partition);
         if let Some(sum) = self.partitions.get_mut(at).filter(|sum| sum.partition == partition) {
             sum.records += 1;
@@ -84,6 +85,7 @@ impl Answer for Summary {
                 text.push_str(&table(&["partition", "records", "first", "last"], rows));
             }
         }
+
         if self.failure.is_some() && self.records > 0 {
             text.push_str(
                 "\nThese records are stored. The error is about the others: if you send the same input again, \
@@ -140,6 +142,7 @@ mod tests {
         for (partition, offset) in [(1, 7), (0, 0), (1, 8)] {
             summary.acknowledged(Partition(partition), Offset(offset), 1);
         }
+
         let json = serde_json::to_value(summary).unwrap();
         assert_eq!(json.pointer("/partitions/1/first_offset").unwrap(), 7);
         assert_eq!(json.pointer("/last_offset").unwrap(), 8);

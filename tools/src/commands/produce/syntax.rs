@@ -81,8 +81,10 @@ impl Input {
 
     /// Opens the input, and reads nothing yet. Refuses a flag that the format would ignore.
     pub(crate) fn open(&self) -> Result<Lines<Box<dyn Read + Send>>> {
-        let (format, delimiter) = (self.format, self.delimiter.unwrap_or(b','));
-        let (is_csv, has_columns) = (format == Format::Csv, matches!(format, Format::Lines | Format::Csv));
+        let format = self.format;
+        let delimiter = self.delimiter.unwrap_or(b',');
+        let is_csv = format == Format::Csv;
+        let has_columns = matches!(format, Format::Lines | Format::Csv);
         refuse_if(self.key.is_some() && format == Format::Json, "--format json takes no --key")?;
         refuse_if(
             self.key_separator.is_some() && format != Format::Lines,
@@ -90,12 +92,14 @@ impl Input {
         )?;
         refuse_if(self.key_column.is_some() && !has_columns, "--key-column needs --format lines or csv")?;
         refuse_if(self.skip_header && !has_columns, "--skip-header needs --format lines or csv")?;
+
         let is_unused = self.delimiter.is_some() && self.key_column.is_none() && !is_csv;
         refuse_if(is_unused, "--delimiter needs --key-column or --format csv")?;
         refuse_if(
             is_csv && b"\"\r\n".contains(&delimiter),
             "a quote or a line break is no --delimiter of CSV",
         )?;
+
         let fixed = self.key.clone().map(|key| Key::Fixed(key.into()));
         let key = fixed.or(self.key_separator.map(Key::Before)).or(self.key_column.map(Key::Column));
         let input: Box<dyn Read + Send> = match self.file() {

@@ -17,13 +17,18 @@ use crate::progress;
 
 /// Compares every log that both sides have.
 pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
-    let (one, other) = (find(one)?, find(other)?);
-    let (mut lines, mut logs, mut only_in_one) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut differ, mut unknown) = (0, 0);
+    let one = find(one)?;
+    let other = find(other)?;
+    let mut lines = Vec::new();
+    let mut logs = Vec::new();
+    let mut only_in_one = Vec::new();
+    let mut differ = 0;
+    let mut unknown = 0;
     let bar = match output.is_json() {
         true => ProgressBar::hidden(),
         false => progress::steps(one.logs.len(), "comparing logs"),
     };
+
     for files in &one.logs {
         let name = log_name(files.log, &files.dir);
         match counterpart(files, &one, &other) {
@@ -33,6 +38,7 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
                 let has_result = found.difference.is_some() || found.equal_to.is_some() || is_empty;
                 differ += usize::from(found.difference.is_some());
                 unknown += usize::from(!has_result);
+
                 let [own_range, other_range] = &found.ranges;
                 let unproven = [unproven(files, own_range), unproven(copy, other_range)];
                 lines.push(format!("log {name}: {}", text(&found)));
@@ -43,6 +49,7 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
                         side.dir.display()
                     ))
                 }));
+
                 let shown = unproven.iter().any(Option::is_some).then(|| json!(unproven));
                 logs.push(with(json(&name, &found), "unproven", shown));
             }
@@ -50,11 +57,13 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
         }
         bar.inc(1);
     }
+
     bar.finish_and_clear();
     let others = other.logs.iter().filter(|files| counterpart(files, &other, &one).is_none());
     only_in_one.extend(others.map(|files| log_name(files.log, &files.dir)));
     lines.extend(only_in_one.iter().map(|log| format!("log {log}: exists on one side only")));
     output.show(&lines.join("\n"), &json!({ "logs": logs, "only_in_one": only_in_one }));
+
     match (differ + only_in_one.len(), unknown) {
         (0, 0) => Ok(()),
         (0, logs) => Err(CliError::NotCompared { logs }),
@@ -72,9 +81,11 @@ fn text(found: &Comparison) -> String {
     let Comparison { ranges: [one, other], equal_to, difference, reads, read_bytes } = found;
     let frame = |frame: &FrameAt| {
         let FrameAt { path, position, records, chain } = frame;
-        let (path, Range { start, end }) = (path.display(), records);
+        let path = path.display();
+        let Range { start, end } = records;
         format!("{path}: byte {position}, offsets {start}..{end}, chain {chain}")
     };
+
     let what = match (difference, equal_to) {
         (Some([first, second]), equal_to) => {
             let equal = equal_to.map(|offset| format!("equal up to offset {offset}"));

@@ -114,7 +114,8 @@ impl Dumping<'_> {
 
     /// Reports the first batch of each run that has the same error.
     fn skip_encrypted(&mut self, batch: &StoredBatch, error: KeyError) {
-        let (log, offset) = (&self.log, batch.base_offset().unwrap_or_default());
+        let log = &self.log;
+        let offset = batch.base_offset().unwrap_or_default();
         if self.encrypted.as_ref().is_none_or(|(before, end)| (before, *end) != (&error, offset)) {
             let line = if self.as_json {
                 json!({ "encrypted": { "log": log, "offset": offset, "why": error.to_string() } }).to_string()
@@ -134,15 +135,18 @@ impl Dumping<'_> {
                 return Ok(ControlFlow::Continue(()));
             }
         };
+
         let mut transaction = None;
         if batch.is_transactional() && !batch.is_control() {
-            let (files, from) = (self.files, batch.base_offset().unwrap_or_default());
+            let files = self.files;
+            let from = batch.base_offset().unwrap_or_default();
             let Ok(aborted) = self.aborted.get_or_insert_with(|| Ok(Aborted::find(&OsStorage, files, from)?))
             else {
                 return Ok(ControlFlow::Break(()));
             };
             transaction = Some(aborted.fate(batch));
         }
+
         for record in Records::of(plain).map_err(|error| error.to_string())? {
             let record = record.map_err(|error| error.to_string())?;
             if !self.wanted.contains(&record.offset) {
@@ -151,6 +155,7 @@ impl Dumping<'_> {
             if self.left == 0 || self.failed.is_some() {
                 return Ok(ControlFlow::Break(()));
             }
+
             self.left -= 1;
             self.failed = self.record(&record, transaction).err();
             if self.left == 0 {
@@ -175,21 +180,28 @@ impl Dumping<'_> {
 }
 
 pub(crate) fn run(dump: &Dump, output: &Output) -> Result<()> {
-    let (target, masters) = (find(&dump.path)?, dump.keys.load()?);
+    let target = find(&dump.path)?;
+    let masters = dump.keys.load()?;
     output.set_answered();
-    let (mut damaged, mut encrypted) = (target.findings.len(), None);
+
+    let mut damaged = target.findings.len();
+    let mut encrypted = None;
     for finding in &target.findings {
         print_damage(finding, output.is_json());
     }
+
     let bar = progress(output, target.bytes(), "reading");
     if io::stdout().is_terminal() {
         // The records are printed to the same terminal and would overwrite the bar.
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
+
     for files in &target.logs {
         let (ranges, error) = of_log(dump, files, &masters, output.is_json(), &bar)?;
-        (damaged, encrypted) = (damaged + ranges, encrypted.or(error));
+        damaged = damaged + ranges;
+        encrypted = encrypted.or(error);
     }
+
     bar.finish_and_clear();
     match encrypted {
         Some(error) => Err(error.into()),
@@ -231,10 +243,12 @@ fn of_log(
         as_json,
         bar,
     };
+
     if dumping.left > 0 {
         let out = &mut |dumped: Dumped<'_>| dumping.take(&dumped);
         offline::dump(&OsStorage, files, &wanted, &mut |bytes| bar.inc(bytes), out)?;
     }
+
     dumping.aborted.take().transpose()?;
     let written = dumping.failed.map_or(Ok(()), Err).and_then(|()| dumping.out.flush());
     match written {

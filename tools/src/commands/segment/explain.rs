@@ -16,7 +16,10 @@ pub(crate) fn run(path: &Path, frames: bool, output: &Output) -> Result<()> {
     let target = find(path)?;
     let detail = if frames { Detail::EachFrame } else { Detail::Runs };
     let bar = progress(output, target.bytes(), "reading");
-    let (mut texts, mut files, mut ranges) = (Vec::new(), Vec::new(), 0);
+    let mut texts = Vec::new();
+    let mut files = Vec::new();
+    let mut ranges = 0;
+
     // In a data directory, a crash may leave a segment without a header.
     let mut has_segment = target.data_dir.is_some();
     for log in &target.logs {
@@ -29,6 +32,7 @@ pub(crate) fn run(path: &Path, frames: bool, output: &Output) -> Result<()> {
             files.push(file);
         }
     }
+
     bar.finish_and_clear();
     if ranges == 0 && !has_segment {
         return Err(OfflineError::NothingHere { path: path.to_path_buf() }.into());
@@ -45,6 +49,7 @@ fn explained(file: &Path, map: &SegmentMap) -> (String, Value) {
         let total = totals.entry(part.label.name()).or_default();
         *total = total.saturating_add(length(part));
     }
+
     let parts = map.parts.iter().map(|part| (part, part.label.name()));
     // The last part may be missing after the end of the file.
     let rows = parts.chain(map.lacks.iter().map(|part| (part, "missing"))).map(|(part, label)| {
@@ -58,6 +63,7 @@ fn explained(file: &Path, map: &SegmentMap) -> (String, Value) {
         sums.join(" + "),
         map.len
     );
+
     let view = |part: &Part| {
         let Part { bytes, label } = part;
         json!({ "from": bytes.start, "to": bytes.end, "label": label.name(), "content": content(label) })

@@ -15,12 +15,14 @@ use crate::times::rfc3339;
 pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
     let targets = paths.paths.iter().map(|path| find(path)).collect::<Result<Vec<_>>>()?;
     let bar = progress(output, targets.iter().map(Target::bytes).sum(), "reading");
-    let (mut texts, mut paths) = (Vec::new(), Vec::new());
+    let mut texts = Vec::new();
+    let mut paths = Vec::new();
     for target in &targets {
         let (text, path) = inspected(target, &bar)?;
         texts.push(text);
         paths.push(path);
     }
+
     bar.finish_and_clear();
     output.show(&texts.join("\n\n"), &json!({ "paths": paths }));
     Ok(())
@@ -29,22 +31,32 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
 /// Identity, checkpoints and logs, as text and as JSON.
 fn inspected(target: &Target, bar: &ProgressBar) -> Result<(String, Value)> {
     let path = target.path.display().to_string();
-    let (mut lines, mut checkpoints, mut logs) = (vec![path.clone()], Vec::new(), Vec::new());
+    let mut lines = vec![path.clone()];
+    let mut checkpoints = Vec::new();
+    let mut logs = Vec::new();
     if let Some(identity) = &target.identity {
-        let (node, cluster, epoch) = (identity.node, identity.cluster, identity.boot_epoch.get());
+        let node = identity.node;
+        let cluster = identity.cluster;
+        let epoch = identity.boot_epoch.get();
         lines.push(format!("node {node} of cluster {cluster}, boot epoch {epoch}"));
     }
+
     for checkpoint in &target.checkpoints {
-        let (group, logs) = (checkpoint.group.get(), checkpoint.logs.len());
-        let (index, term) = (checkpoint.applied.index.get(), checkpoint.applied.term.get());
+        let group = checkpoint.group.get();
+        let logs = checkpoint.logs.len();
+        let index = checkpoint.applied.index.get();
+        let term = checkpoint.applied.term.get();
         lines.push(format!("group {group}: checkpoint at entry {index} of term {term}, {logs} logs"));
         checkpoints.push(json!({ "group": group, "index": index, "term": term, "logs": logs }));
     }
+
     for files in &target.logs {
         let name = log_name(files.log, &files.dir);
         let known = match &files.known {
             Durability::Checkpoint { state, .. } => {
-                let (start, end, chain) = (state.start.get(), state.end.get(), state.chain.to_string());
+                let start = state.start.get();
+                let end = state.end.get();
+                let chain = state.chain.to_string();
                 lines.push(format!("log {name}: checkpoint has offsets {start}..{end}, chain {chain}"));
                 Some((start, end, chain))
             }
@@ -53,11 +65,13 @@ fn inspected(target: &Target, bar: &ProgressBar) -> Result<(String, Value)> {
                 None
             }
         };
+
         let (rows, segments) = segments(files, bar)?;
         lines.push(table(&["segment", "bytes", "base", "end", "state", "chain_end", "newest"], rows));
         let dir = files.dir.display().to_string();
         logs.push(json!({ "log": name, "dir": dir, "checkpoint": known, "segments": segments }));
     }
+
     let json = json!({
         "path": path,
         "data_dir": target.data_dir.as_ref().map(|dir| dir.display().to_string()),
@@ -72,7 +86,8 @@ fn inspected(target: &Target, bar: &ProgressBar) -> Result<(String, Value)> {
 
 /// The segments of a log, as rows of a table and as JSON.
 fn segments(files: &LogFiles, bar: &ProgressBar) -> Result<(Vec<Vec<String>>, Vec<Value>)> {
-    let (mut rows, mut segments) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut segments = Vec::new();
     for segment in files.segments.iter().filter(|segment| files.is_asked(segment.base)) {
         let found = offline::outline(&OsStorage, files, segment)?;
         bar.inc(segment.len);
@@ -85,7 +100,9 @@ fn segments(files: &LogFiles, bar: &ProgressBar) -> Result<(Vec<Vec<String>>, Ve
         let refused = found.refused.as_ref().map(|error| format!(", cannot be read: {error}"));
         let shown = format!("{state}{}", refused.unwrap_or_default());
         let newest = found.footer.map(|footer| rfc3339(footer.max_timestamp));
-        let (chain, time) = (or_dash(found.chain_end), or_dash(newest.as_ref()));
+        let chain = or_dash(found.chain_end);
+        let time = or_dash(newest.as_ref());
+
         rows.push(row(&[&name, &segment.len, &segment.base, &found.end, &shown, &chain, &time]));
         let view = json!({
             "file": segment.path.display().to_string(),

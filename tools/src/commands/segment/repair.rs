@@ -38,6 +38,7 @@ fn shown(step: &Step, target: &Target) -> (String, Value) {
             ("take the segment from the copy", Some(0..*len), Some(offsets.clone()), Some(from))
         }
     };
+
     let to = if let Action::Rename { to } = &step.action { Some(to) } else { None };
     let [to, from] = [to, from].map(|path| path.map(|path| path.display().to_string()));
     let file = step.path.display().to_string();
@@ -46,11 +47,13 @@ fn shown(step: &Step, target: &Target) -> (String, Value) {
     line.extend(bytes.iter().map(|bytes| format!(", bytes {}..{}", bytes.start, bytes.end)));
     line.extend(offsets.iter().map(|offsets| format!(", offsets {}..{}", offsets.start, offsets.end)));
     line.extend(from.iter().map(|from| format!(", from {from}")));
+
     let proven_to =
         target.logs.iter().find(|files| files.log == step.log).and_then(|files| files.unproven_from);
     let unproven =
         offsets.as_ref().zip(proven_to).is_some_and(|(offsets, proven_to)| offsets.end > proven_to);
     line.push_str(if unproven { "; their commit is not proven" } else { "" });
+
     let bytes = bytes.map(|bytes| [bytes.start, bytes.end]);
     let offsets = offsets.map(|offsets| [offsets.start.get(), offsets.end.get()]);
     let json = json!({ "file": file, "step": name, "bytes": bytes, "offsets": offsets });
@@ -75,6 +78,7 @@ fn print(plan: &Plan, target: &Target, applied: bool, backups: &[PathBuf], outpu
             )
         }
     });
+
     let left: Vec<Value> = plan.left.iter().map(finding_json).collect();
     let json = json!({ "applied": applied, "steps": steps, "backups": backups, "left": left });
     output.show(&lines.join("\n"), &json);
@@ -89,6 +93,7 @@ pub(crate) fn run(asked: &Repair, output: &Output) -> Result<()> {
     let bar = progress(output, bytes, if asked.apply { "repairing" } else { "planning" });
     let planned = planned(asked, &target, from.as_ref(), &mut |bytes| bar.inc(bytes));
     bar.finish_and_clear();
+
     let (mut plan, backups) = planned?;
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     take_dropped(&storage, &target, &mut plan.left);

@@ -43,6 +43,7 @@ fn missing_keys(log: &LogFiles) -> Result<BTreeSet<KeyId>> {
             .rev()
             .take(2)
             .all(|segment| named_keys(log, segment.base, ControlFlow::Break(())).is_empty());
+
     let mut missing =
         if is_plain { BTreeSet::new() } else { named_keys(log, Offset::ZERO, ControlFlow::Continue(())) };
     missing.retain(|id| files.iter().all(|key| key.id != *id));
@@ -52,15 +53,21 @@ fn missing_keys(log: &LogFiles) -> Result<BTreeSet<KeyId>> {
 pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
     let targets = paths.paths.iter().map(|path| find(path)).collect::<Result<Vec<_>, _>>()?;
     let bar = progress(output, targets.iter().map(offline::Target::bytes).sum(), "verifying");
-    let (mut files, mut bytes) = (0_u64, 0_u64);
-    let (mut damage, mut torn, mut below, mut unjudged) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut files = 0_u64;
+    let mut bytes = 0_u64;
+    let mut damage = Vec::new();
+    let mut torn = Vec::new();
+    let mut below = Vec::new();
+    let mut unjudged = Vec::new();
     let mut keys = BTreeSet::<KeyId>::new();
     let mut dropped = Vec::new();
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+
     for target in &targets {
         for log in target.logs.iter().filter(|_| target.data_dir.is_some()) {
             keys.extend(missing_keys(log)?);
         }
+
         let mut verified = offline::verify(&OsStorage, target, &mut |bytes| bar.inc(bytes));
         dropped.extend(take_dropped(&storage, target, &mut verified.damage));
         files = files.saturating_add(verified.files);
@@ -70,6 +77,7 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
         below.extend(verified.below_start);
         unjudged.extend(verified.not_judged);
     }
+
     bar.finish_and_clear();
     let mut lines: Vec<String> = damage.iter().map(finding_line).collect();
     lines.extend(torn.iter().map(|one| format!("{} (a torn tail, not damage)", finding_line(one))));
@@ -80,7 +88,9 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
         let log = log.map_or_else(String::new, |log| format!("log {log}, "));
         format!("not judged: {log}{}: {what}", path.display())
     }));
-    let (read, counts) = (format!("{files} files, {bytes} bytes"), (damage.len(), unjudged.len()));
+
+    let read = format!("{files} files, {bytes} bytes");
+    let counts = (damage.len(), unjudged.len());
     lines.extend(keys.iter().map(|key| format!("missing: the key file {key}-*.key")));
     lines.push(match counts {
         (0, _) if !keys.is_empty() => format!("no damage found, {} keys are missing: {read}", keys.len()),
@@ -88,9 +98,11 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
         (0, logs) => format!("no damage found, {logs} logs not fully verified: {read}"),
         (ranges, _) => format!("{ranges} damaged ranges in {read}"),
     });
+
     let all = |found: &[Finding]| found.iter().map(finding_json).collect::<Vec<_>>();
     let not_judged = unjudged.iter().map(|Unjudged { path, log, what }| {
-        let (path, log) = (path.display().to_string(), log.map(|log| log.to_string()));
+        let path = path.display().to_string();
+        let log = log.map(|log| log.to_string());
         json!({ "path": path, "log": log, "why": what.to_string() })
     });
     output.show(
@@ -106,6 +118,7 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
             "not_judged": not_judged.collect::<Vec<_>>(),
         }),
     );
+
     match (counts, keys.pop_first()) {
         ((0, _), Some(key)) => Err(KeyError::UnknownKey { key }.into()),
         ((0, 0), None) => Ok(()),

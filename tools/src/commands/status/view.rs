@@ -139,11 +139,13 @@ impl Answer for Status {
             self.health.summary(),
             format!("cluster {name}{}\n{nodes}{}", self.cluster_id, silent_nodes(errors)),
         ];
+
         if self.with_groups {
             let head =
                 ["group", "leader", "term", "committed", "applied", "replicas (node: role, last entry)"];
             parts.push(format!("{}\n{GROUP_LEGEND}", table(&head, self.groups.iter().map(group_row))));
         }
+
         let removed = self.removed.iter().map(|info| {
             let RemovedInfo { setting, records, bytes } = info;
             format!(
@@ -151,6 +153,7 @@ impl Answer for Status {
                 HumanBytes(*bytes)
             )
         });
+
         parts.push(format!(
             "{}{}",
             partition_table(&self.channels, self.with_groups),
@@ -181,6 +184,7 @@ fn node_row(node: &NodeView, is_denied: bool) -> Vec<String> {
         (None, true) => "yes",
         (None, false) => "not yet",
     };
+
     let [kafka, admin, version] =
         [&node.kafka, &node.admin, &node.version].map(|text| or_dash(text.as_ref()));
     let free = or_dash(node.disk.map(|disk| HumanBytes(disk.free_bytes)));
@@ -211,10 +215,12 @@ pub(crate) fn partition_table(channels: &[ChannelView], with_groups: bool) -> St
     if with_groups {
         head.insert(GROUP_COLUMN, "group");
     }
+
     let mut rows = Vec::new();
     for ChannelView { name, generation, partitions } in channels {
         for view in partitions {
-            let (leader, size) = (or_dash(view.leader), or_dash(view.bytes.map(HumanBytes)));
+            let leader = or_dash(view.leader);
+            let size = or_dash(view.bytes.map(HumanBytes));
             let [start, end] = [view.log_start, view.high_watermark].map(or_dash);
             let mut cells =
                 row(&[name, generation, &view.partition, &leader, &size, &start, &end, &view.chains()]);
@@ -280,6 +286,7 @@ mod tests {
             disk: None,
             error: Some("E3105 not done within 2000 ms".to_owned()),
         };
+
         let channel = ChannelView {
             name: "flights".to_owned(),
             generation: Generation(3),
@@ -296,6 +303,7 @@ mod tests {
             removed: Vec::new(),
             warning: None,
         };
+
         assert!(
             status.text().lines().any(|line| line == "node 2 does not answer: E3105 not done within 2000 ms")
         );
@@ -346,6 +354,7 @@ mod tests {
                 partitions: vec![partition(&[Some(255)])],
             }],
         };
+
         let expected = serde_json::json!({
             "health": { "level": "unknown", "error": "E3104" },
             "cluster_id": "00000000000000000000000000000001",
@@ -360,6 +369,7 @@ mod tests {
                    [{ "node": 0, "offset": 10, "chain": "00000000000000ff" }], "missing": [] }] }],
             "removed": [{ "setting": "retention.ms", "records": 9, "bytes": 1_048_576 }],
         });
+
         assert_eq!(serde_json::to_value(&status).unwrap(), expected);
         assert!(status.text().starts_with("health: unknown") && !status.text().contains("group"));
         let text = Status { with_groups: true, ..status }.text();

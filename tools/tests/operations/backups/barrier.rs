@@ -17,7 +17,8 @@ fn three_archived_nodes() -> (Cluster, tempfile::TempDir) {
 }
 
 fn leader_of(cluster: &Cluster, channel: &str) -> u64 {
-    let (describe, leader) = (["channel", "describe", channel], "/partitions/0/leader");
+    let describe = ["channel", "describe", channel];
+    let leader = "/partitions/0/leader";
     let found =
         cluster.wait_for(&describe, "a leader", |it| it.pointer(leader).is_some_and(|it| it.is_u64()));
     number(&found, leader)
@@ -54,11 +55,14 @@ async fn a_restore_takes_all_readers_from_the_first_copy_and_the_logs_from_the_s
     let (cluster, store, _) = archived_cluster();
     let client = client_of(&cluster);
     cluster.create("jobs", &[]);
+
     let step = |token, group, saved| {
-        let (name, channels) = ("night".to_owned(), Vec::new());
+        let name = "night".to_owned();
+        let channels = Vec::new();
         BackupStep { name, token, channels, reads_back: true, group, saved }
     };
     let mut saved = Vec::new();
+
     for (token, position) in [(1, "3"), (2, "6")] {
         cluster.send("jobs", &records(0..5));
         accept(&client, "senders", "jobs", 3).await;
@@ -70,6 +74,7 @@ async fn a_restore_takes_all_readers_from_the_first_copy_and_the_logs_from_the_s
             saved.push((group, term, index));
         }
     }
+
     saved.sort_unstable();
     save(&client, step(2, GroupId::META, saved.clone())).await;
 
@@ -90,6 +95,7 @@ async fn a_restore_takes_all_readers_from_the_first_copy_and_the_logs_from_the_s
     for path in objects(store.path(), &format!("/{group}/{term}-{index}-")) {
         std::fs::remove_file(path).unwrap();
     }
+
     incomplete(&cluster, &["--backup", "night", "--channel", "jobs", "--as", "rest"]);
     assert!(start(&client, "senders", "rest").await <= Some(3));
 }
@@ -101,6 +107,7 @@ fn a_backup_does_not_wait_for_the_only_node_of_a_deleted_channel() {
     cluster.create("orders", &[]);
     cluster.send("orders", &records(0..10));
     cluster.create("scratch", &["--replicas", "1"]);
+
     let node = leader_of(&cluster, "scratch");
     let saved = cluster.json(&["backup"]);
     assert_eq!(saved["partitions"].as_array().unwrap().len(), 2);
@@ -117,6 +124,7 @@ fn a_node_that_writes_a_checkpoint_each_second_repairs_its_damage() {
     let (cluster, _store) = three_archived_nodes();
     cluster.create("orders", &[]);
     cluster.send("orders", &records(0..100));
+
     let read = ["consume", "orders", "--until-end", "--node", "0"];
     let write_until_readable = || {
         eventually("node 0 serves the records", || {
@@ -124,11 +132,13 @@ fn a_node_that_writes_a_checkpoint_each_second_repairs_its_damage() {
             output(&mut cluster.command(&read)).stdout.starts_with(&records(0..100))
         });
     };
+
     write_until_readable();
     cluster.down();
     let config = cluster.dir().join("node-0/config.toml");
     std::fs::write(&config, std::fs::read_to_string(&config).unwrap() + "\n[checkpoint]\nseconds = 1\n")
         .unwrap();
+
     let path = objects(&cluster.dir().join("node-0/data/logs"), ".seg").remove(0);
     let position = std::fs::read(&path).unwrap().windows(4).position(|bytes| bytes == b"50,,").unwrap();
     let file = std::fs::File::options().write(true).open(path).unwrap();

@@ -13,6 +13,7 @@ fn a_partition_is_covered_up_to_its_first_lost_record() {
         old.send("orders", &records(start..start + 100));
         old.json(&["backup", "--name", name]);
     }
+
     drop(old);
     let manifests = objects(store.path(), "/logs/");
     let first: serde_json::Value = serde_json::from_slice(&std::fs::read(&manifests[0]).unwrap()).unwrap();
@@ -39,6 +40,7 @@ fn a_partition_that_no_checkpoint_has_is_not_verified() {
     old.send("late", &records(0..100));
     old.json(&["backup", "--name", "late"]);
     drop(old);
+
     let catalogues = objects(store.path(), "/groups/0/");
     let newer = ["/groups/", "/backups/late/", "/logs/", "/pieces/", "/coverage/"];
     for object in newer.into_iter().flat_map(|part| objects(store.path(), part)) {
@@ -73,6 +75,7 @@ fn a_cluster_with_a_schedule_takes_the_backup_that_is_due() {
     cluster.create("orders", &[]);
     cluster.send("orders", &records(0..100));
     cluster.down();
+
     let path = cluster.dir().join("node-0/config.toml");
     let config = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, config.replace("[archive]\n", "[archive]\nbackup_hours = 24\n")).unwrap();

@@ -64,8 +64,8 @@ async fn retry(client: &Client, channel: &str) -> Settled {
 
 /// Takes and accepts so many records, and returns their offsets.
 pub(super) async fn accept(client: &Client, group: &str, channel: &str, count: usize) -> Vec<u64> {
-    let (worker, mut offsets) =
-        (client.worker(channel, WorkerOptions::new(group)).await.unwrap(), Vec::new());
+    let worker = client.worker(channel, WorkerOptions::new(group)).await.unwrap();
+    let mut offsets = Vec::new();
     while offsets.len() < count {
         let left = u32::try_from(count - offsets.len()).unwrap();
         let jobs = worker.take_within(left, Duration::from_secs(60)).await.unwrap();
@@ -94,6 +94,7 @@ async fn backed_up_jobs() -> (Cluster, tempfile::TempDir, String) {
     for job in 0..10 {
         cluster.send("jobs", &records(job..job + 1));
     }
+
     subscribe(&client, "auditors", "jobs", 2).await;
     client.admin().subscribe("auditors", "reports", &[]).await.unwrap();
     accept(&client, "senders", "jobs", 6).await;
@@ -105,7 +106,8 @@ async fn backed_up_jobs() -> (Cluster, tempfile::TempDir, String) {
 async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
     let (old, _store, url) = backed_up_jobs().await;
     drop(old);
-    let (new, monday) = (Cluster::of(1), ["--from", &url, "--backup", "monday"]);
+    let new = Cluster::of(1);
+    let monday = ["--from", &url, "--backup", "monday"];
     let client = client_of(&new);
 
     // A client has created the channel, which would deliver delayed records at once.
@@ -119,6 +121,7 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
     new.create("reports", &[]);
     new.send("reports", &records(0..3));
     new.json(&["group", "reset", "auditors", "--channel", "reports", "--to", "0", "--apply"]);
+
     let partly = incomplete(&new, &monday);
     assert!(has_line(&partly, "missing", &["share group auditors", "`jobs`"]), "{partly}");
     assert!(!removes_finished(&client, "jobs").await, "{partly}");
@@ -137,6 +140,7 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
         Some(0),
         "a later channel begins at its first record"
     );
+
     let settings = client.admin().share_group("senders").await.unwrap().unwrap().settings;
     assert!(settings.iter().any(|own| own.name == DEAD_LETTER_CHANNEL && own.value == "dlq.senders"));
     assert_eq!(accept(&client, "senders", "jobs", 4).await, [6, 7, 8, 9]);
@@ -150,6 +154,7 @@ async fn retention_keeps_a_record_that_every_group_has_skipped_also_after_a_rest
     for header in ["type=a", "type=b", "type=c", "type=a", "type=b"] {
         old.send_with(&["jobs", "--header", header], &[b'x'; 5_000]);
     }
+
     for (group, offsets) in [("a", [0, 3]), ("b", [1, 4])] {
         old.json(&["group", "configure", group, "--set", &format!("share.filter=type={group}")]);
         assert_eq!(accept(&client_of(&old), group, "jobs", 2).await, offsets);
@@ -160,6 +165,7 @@ async fn retention_keeps_a_record_that_every_group_has_skipped_also_after_a_rest
     let new = Cluster::of(1);
     new.json(&["restore", "--from", &url, "--backup", "night"]);
     new.json(&["channel", "configure", "jobs", "--set", "retention.finished=true"]);
+
     let start_from = |offset: u64| {
         let has_moved = |channel: &Value| channel["starts"][0]["log"]["offset"].as_u64() >= Some(offset);
         new.wait_for(&["channel", "describe", "jobs"], "the log start moves", has_moved)["starts"][0]["log"]
@@ -167,6 +173,7 @@ async fn retention_keeps_a_record_that_every_group_has_skipped_also_after_a_rest
     };
     let start = start_from(2);
     assert_eq!((&start["offset"], &start["held_by"]), (&json!(2), &json!("filter")));
+
     let group = new.json(&["group", "describe", "b"]);
     assert_eq!((&group["skipped"], &group["partitions"][0]["unclaimed"]), (&json!(3), &json!(2)));
 
@@ -179,9 +186,11 @@ async fn retention_keeps_a_record_that_every_group_has_skipped_also_after_a_rest
 async fn a_restore_replaces_a_queue_only_until_a_worker_has_used_it() {
     let (old, _store, url) = backed_up_jobs().await;
     drop(old);
-    let (new, monday) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "monday"]);
+    let new = Cluster::of(1);
+    let monday = ["restore", "--from", &url, "--backup", "monday"];
     let client = client_of(&new);
     new.json(&monday);
+
     // As a worker does that comes before the restore.
     let subscribe_too_late = async || {
         client.admin().delete_share_group("auditors", Some("jobs")).await.unwrap();
@@ -210,6 +219,7 @@ async fn a_restore_repeats_no_accepted_job_and_keeps_counts_back_offs_and_delays
     old.send("jobs", &records(1..204));
     next_job(&client, "jobs", AcknowledgeType::Release { delay_ms: Some(3_600_000) }).await;
     assert_eq!(accept(&client, "senders", "jobs", 200).await, Vec::from_iter(2..202));
+
     old.json(&["group", "configure", "senders", "--set", "share.record.lock.duration.ms=3600000"]);
     next_job(&client, "jobs", AcknowledgeType::Renew).await;
     old.json(&["backup", "--name", "night"]);
@@ -220,11 +230,13 @@ async fn a_restore_repeats_no_accepted_job_and_keeps_counts_back_offs_and_delays
         let restored = new.json(&["restore", "--from", &url, "--backup", "night"]);
         assert_eq!(restored["queue_notes"], json!([]), "{attempt}");
     }
+
     let client = client_of(&new);
     for expected in [(202, 2), (203, 1)] {
         let job = next_job(&client, "jobs", AcknowledgeType::Accept).await;
         assert_eq!((job.record.offset.get(), job.deliveries), expected);
     }
+
     let left = queue(&client, "senders", "jobs").await.unwrap();
     assert_eq!((left.accepted, left.delayed, left.waiting, left.unfinished()), (202, 1, 1, 2), "{left:?}");
 }
@@ -241,6 +253,7 @@ async fn backed_up_dead_letters() -> (Cluster, tempfile::TempDir, String) {
     for _ in 0..2 {
         next_job(&client, "jobs", AcknowledgeType::Reject).await;
     }
+
     eventually_async("two dead letters", async || {
         queue(&client, "senders", "jobs").await.unwrap().dead_letters >= 2
     })
@@ -261,7 +274,8 @@ async fn run_from_letter(client: &Client) {
 async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_those_without() {
     let (old, _store, url) = backed_up_dead_letters().await;
     drop(old);
-    let (new, jobs) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "night", "--channel", "jobs"]);
+    let new = Cluster::of(1);
+    let jobs = ["restore", "--from", &url, "--backup", "night", "--channel", "jobs"];
     let client = client_of(&new);
 
     let alone = incomplete(&new, &jobs[1..]);
@@ -318,7 +332,8 @@ async fn a_dead_letter_has_no_copy_if_the_archive_has_lost_the_start_of_its_dead
     lose_first_segment(store.path(), letters);
 
     let new = Cluster::of(1);
-    let (client, partly) = (client_of(&new), incomplete(&new, &["--from", &url, "--backup", "night"]));
+    let client = client_of(&new);
+    let partly = incomplete(&new, &["--from", &url, "--backup", "night"]);
     assert!(has_line(&partly, "queue_notes", &["1 dead letters are without their letters"]), "{partly}");
     assert!(has_line(&partly, "queue_notes", &["1 dead letters count as removed"]), "{partly}");
     assert!(!removes_finished(&client, "jobs").await, "only the channel has job 1");
@@ -343,7 +358,8 @@ async fn a_queue_does_not_look_for_lost_letters_in_the_restored_dead_letter_chan
 #[tokio::test]
 async fn a_deleted_group_returns_to_its_original_channel_with_its_dead_letters() {
     let (cluster, _store, _) = backed_up_dead_letters().await;
-    let (client, jobs) = (client_of(&cluster), ["restore", "--backup", "night", "--channel", "jobs"]);
+    let client = client_of(&cluster);
+    let jobs = ["restore", "--backup", "night", "--channel", "jobs"];
 
     client.admin().delete_share_group("senders", Some("jobs")).await.unwrap();
     client
@@ -351,6 +367,7 @@ async fn a_deleted_group_returns_to_its_original_channel_with_its_dead_letters()
         .reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset(2))])
         .await
         .unwrap();
+
     let used = incomplete(&cluster, &jobs[1..]);
     assert!(has_line(&used, "missing", &["senders", "E3422"]), "{used}");
 
@@ -396,6 +413,7 @@ async fn the_backup_of_a_channel_has_the_former_dead_letter_channel_while_a_job_
         .unwrap();
     retry(&client, "jobs").await;
     assert!(saved("retried"));
+
     accept(&client, "senders", "jobs", 1).await;
     assert!(!saved("accepted"));
     drop(old);
@@ -418,7 +436,8 @@ async fn restored_letters_have_no_retention_of_finished_records_until_their_grou
     drop(old);
 
     let new = Cluster::of(1);
-    let (client, first) = (client_of(&new), new.json(&letters));
+    let client = client_of(&new);
+    let first = new.json(&letters);
     assert!(has_line(&first, "queue_notes", &["`dlq.senders`", "only copies"]), "{first}");
     assert!(!removes_finished(&client, "dlq.senders").await, "{first}");
     let both = new.json(&[&letters[..], &["--channel", "jobs"]].concat());
@@ -430,7 +449,8 @@ async fn restored_letters_have_no_retention_of_finished_records_until_their_grou
 async fn a_restore_fails_if_a_queue_in_use_lacks_the_dead_letters_of_its_source() {
     let (old, _store, url) = backed_up_dead_letters().await;
     drop(old);
-    let (new, night) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "night"]);
+    let new = Cluster::of(1);
+    let night = ["restore", "--from", &url, "--backup", "night"];
     let client = client_of(&new);
     new.json(&night);
     let behind_the_letters = [(client.log("jobs", 0).await.unwrap(), Offset(2))];
@@ -456,12 +476,15 @@ async fn a_restore_keeps_the_tenants_of_subscriptions() {
     let (old, _store, url) = archived_cluster();
     old.create("jobs", &[]);
     old.send("jobs", &records(0..1));
+
     let client = client_of(&old);
     for (channel, tenant) in [("jobs", 7), ("not-created", 8)] {
-        let (group, channel) = ("senders".to_owned(), channel.to_owned());
+        let group = "senders".to_owned();
+        let channel = channel.to_owned();
         let subscribe = QueueRequest::Subscribe { group, channel, starts: Vec::new(), tenant: Some(tenant) };
         protocol::Cluster::call(&client, Request::Queues(subscribe), Bytes::new()).await.unwrap();
     }
+
     old.json(&["backup", "--name", "night"]);
     drop(old);
     let (new, _new_store, new_url) = archived_cluster();
@@ -470,10 +493,12 @@ async fn a_restore_keeps_the_tenants_of_subscriptions() {
     // Only a checkpoint shows tenants.
     let id: ArchiveId =
         new.json(&["backup", "--name", "after"])["cluster"].as_str().unwrap().parse().unwrap();
-    let (archive, mut state) = (Archive::new(remote::open(&new_url).unwrap(), id), ArchivedState::default());
+    let archive = Archive::new(remote::open(&new_url).unwrap(), id);
+    let mut state = ArchivedState::default();
     let stored = archive.checkpoints_of(&"after".parse().unwrap()).await.unwrap();
     let meta = stored.iter().rfind(|checkpoint| checkpoint.group == GroupId::META).unwrap();
     state.add(GroupId::META, &archive.checkpoint(meta).await.unwrap()).unwrap();
+
     let catalogue = state.catalogue.unwrap();
     let subscriptions = catalogue.share_groups().get("senders").unwrap().channels.values();
     assert_eq!(Vec::from_iter(subscriptions.map(|found| found.tenant.0)), [7, 8]);
@@ -499,6 +524,7 @@ async fn a_restore_keeps_the_principal_of_letters_and_groups_without_subscriptio
     old.json(&["group", "configure", "silent", "--reset", DEAD_LETTER_CHANNEL]);
     client.admin().subscribe("emptied", "jobs", &[]).await.unwrap();
     client.admin().delete_share_group("emptied", Some("jobs")).await.unwrap();
+
     let groups = client.admin().share_groups().await.unwrap();
     old.json(&["backup", "--name", "night"]);
     drop(old);
@@ -512,6 +538,7 @@ async fn a_restore_keeps_the_principal_of_letters_and_groups_without_subscriptio
             "{attempt}"
         );
     }
+
     let client = client_of(&new);
     assert_eq!(client.admin().share_groups().await.unwrap(), groups);
     let settings = client.admin().share_group("senders").await.unwrap().unwrap().settings;
@@ -521,7 +548,8 @@ async fn a_restore_keeps_the_principal_of_letters_and_groups_without_subscriptio
 #[tokio::test]
 async fn queues_of_the_running_cluster_stay_and_those_of_restored_channels_begin_in_their_records() {
     let (cluster, _store, _) = backed_up_jobs().await;
-    let (client, monday) = (client_of(&cluster), ["restore", "--backup", "monday", "--channel", "jobs"]);
+    let client = client_of(&cluster);
+    let monday = ["restore", "--backup", "monday", "--channel", "jobs"];
     accept(&client, "senders", "jobs", 2).await;
     cluster.json(&monday);
     assert_eq!(start(&client, "senders", "jobs").await, Some(8), "the original keeps its queue");
@@ -544,6 +572,7 @@ async fn queues_of_the_running_cluster_stay_and_those_of_restored_channels_begin
         .reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset::ZERO)])
         .await
         .unwrap();
+
     let repeated = cluster.json(&monday);
     assert!(has_line(&repeated, "queue_notes", &["senders keeps the queues"]), "{repeated}");
     assert_eq!(start(&client, "senders", "jobs").await, Some(0));
@@ -556,6 +585,7 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
     let client = client_of(&cluster);
     cluster.create("archived", &["--local-retention-age", "1s", "--set", "retention.finished=true"]);
     cluster.create("local", &["--set", "retention.finished=true"]);
+
     let channels = ["archived", "local"];
     // Each backup ends a segment.
     for numbers in [0..10, 10..20] {
@@ -564,6 +594,7 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
         }
         cluster.json(&["backup", "--keep", "1s"]);
     }
+
     let is_removed =
         |line: &str| line.contains("from the nodes; the archive has them") && line.contains("to=20");
     eventually("only the archive has the records", || cluster.log(0).lines().any(is_removed));
@@ -572,6 +603,7 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
         subscribe(&client, "auditors", channel, 15).await;
         assert_eq!(accept(&client, "senders", channel, 20).await, Vec::from_iter(0..20));
     }
+
     let first_segments =
         || ["1", "2"].map(|log| objects(store.path(), &format!("/logs/{log}/0/{:020}-", 0)).len());
     assert!(!objects(store.path(), &format!("/logs/1/0/{:020}-", 10)).is_empty(), "the names of segments");
@@ -593,6 +625,7 @@ async fn a_backup_keeps_the_jobs_that_workers_finish_after_it() {
         cluster.send("jobs", &records(numbers));
         cluster.json(&["backup", "--name", name]);
     }
+
     cluster.json(&["backup", "delete", "deleted"]);
     let has_second_segment = || !objects(store.path(), &format!("/logs/1/0/{:020}-0000", 5)).is_empty();
     assert!(has_second_segment());
@@ -629,6 +662,7 @@ async fn a_restore_names_the_jobs_that_were_removed_after_the_checkpoint_of_thei
     old.create("jobs", &[]);
     old.send("jobs", &records(0..10));
     subscribe(&client_of(&old), "senders", "jobs", 2).await;
+
     let log = client_of(&old).log("jobs", 0).await.unwrap();
     let id: ArchiveId = old.json(&["backup"])["cluster"].as_str().unwrap().parse().unwrap();
     drop(old);
@@ -654,6 +688,7 @@ async fn a_restored_queue_counts_the_jobs_that_its_source_had_compacted() {
     subscribe(&client_of(&old), "senders", "jobs", 0).await;
     old.send("jobs", &flights);
     eventually("jobs are compacted", || old.consume(&["jobs", "--until-end"]).len() < flights.len());
+
     // So the copy gets no goal of its own.
     old.configure_channel("jobs", &["--set", "cleanup.policy=delete"]);
     // An earlier archive would have all records.
@@ -717,6 +752,7 @@ async fn an_imported_queue_counts_the_jobs_that_were_compacted_after_its_checkpo
     let old = Cluster::configured(1, FREQUENT_MAINTENANCE);
     add_backlog(&old).await;
     old.down();
+
     let data = old.dir().join("node-0/data");
     let checkpoints = || objects(&data.join("checkpoints"), "");
     let earlier: Vec<_> =
@@ -724,6 +760,7 @@ async fn an_imported_queue_counts_the_jobs_that_were_compacted_after_its_checkpo
     old.up();
     compact_backlog(&old);
     old.down();
+
     // As if the node had written no checkpoint since.
     checkpoints().iter().for_each(|path| std::fs::remove_file(path).unwrap());
     earlier.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());

@@ -25,7 +25,8 @@ impl Producer {
     fn new(cluster: &Cluster, id: &str) -> Self {
         let mut new =
             Self { kafka: Kafka::connect(cluster), id: id.to_owned(), run: (0, 0), sequences: [0; 2] };
-        let (transactional_id, transaction_timeout_ms) = (Some(id.to_owned()), 600_000);
+        let transactional_id = Some(id.to_owned());
+        let transaction_timeout_ms = 600_000;
         let init =
             kafka::InitProducerIdRequest { transactional_id, transaction_timeout_ms, ..Default::default() };
         new.ask(4, &Request::InitProducerId(init));
@@ -58,11 +59,13 @@ impl Producer {
         let next = &mut self.sequences[usize::from(partition)];
         let stamp = ProducerStamp { id: ProducerId(self.run.0), epoch: self.run.1, first_sequence: *next };
         *next += 1;
+
         let records = Some(builder.build(Some(stamp)).unwrap().in_transaction().into_bytes());
         let partition_data = vec![kafka::PartitionProduceData { index: partition.into(), records }];
         let topic =
             kafka::TopicProduceData { name: "orders".to_owned(), partition_data, ..Default::default() };
-        let (transactional_id, topic_data) = (Some(self.id.clone()), vec![topic]);
+        let transactional_id = Some(self.id.clone());
+        let topic_data = vec![topic];
         let produce = kafka::ProduceRequest { transactional_id, acks: -1, timeout_ms: 10_000, topic_data };
         self.ask(12, &Request::Produce(produce));
         self
@@ -85,7 +88,8 @@ impl Producer {
     }
 
     fn end(&mut self, committed: bool) {
-        let (transactional_id, (producer_id, producer_epoch)) = (self.id.clone(), self.run);
+        let transactional_id = self.id.clone();
+        let (producer_id, producer_epoch) = self.run;
         let end = kafka::EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
         self.ask(5, &Request::EndTxn(end));
         self.sequences = [0; 2];
@@ -114,7 +118,8 @@ fn a_restore_can_be_repeated_after_a_queue_has_passed_aborted_jobs() {
     old.json(&["backup", "--name", "night"]);
     drop(old);
 
-    let (new, restore) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "night"]);
+    let new = Cluster::of(1);
+    let restore = ["restore", "--from", &url, "--backup", "night"];
     assert!(ended(0, 1, &new.json(&restore)));
     new.wait_for(&["group", "describe", "orders"], "the queue passes the job", |group| group["ready"] == 0);
     let repeated = new.json(&restore);
@@ -128,6 +133,7 @@ fn a_backup_has_each_transaction_with_its_offsets_or_not_at_all() {
     let [mut slow, mut quick] = ["slow", "quick"].map(|id| Producer::new(&old, id));
     quick.write(0, "aborted").write(1, "aborted").end(false);
     slow.write(0, "open").write(1, "open");
+
     // So the open transaction begins in a segment that a repeated restore would skip.
     old.json(&["backup", "--name", "sunday"]);
     quick.write(0, "paid").write(1, "paid").stage(1).end(true);
@@ -145,6 +151,7 @@ fn a_backup_has_each_transaction_with_its_offsets_or_not_at_all() {
         assert_eq!([read(&new, "orders", "0"), read(&new, "orders", "1")], ["paid", "paid"]);
         assert_eq!(number(&new.json(&["group", "describe", "billing"]), "/partitions/0/committed"), 1);
     }
+
     Producer::new(&new, "slow").write(0, "new").end(true);
     assert_eq!(read(&new, "orders", "0"), "paid new");
 
@@ -166,6 +173,7 @@ fn a_lost_control_batch_changes_no_outcome() {
     cluster.json(&["backup"]);
     three.write(0, "later").end(true);
     cluster.json(&["backup", "--name", "monday"]);
+
     // The nodes would upload the segment of a living channel again.
     cluster.delete("orders");
     std::fs::remove_file(&objects(store.path(), "/logs/1/0/00000000000000000002-")[0]).unwrap();
@@ -204,16 +212,20 @@ async fn a_step_saves_the_state_of_its_barrier() {
     cluster.create("orders", &[]);
     let mut producer = Producer::new(&cluster, "shop");
     producer.write(0, "open");
+
     let client = Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap();
     let group = client.channel("orders").await.unwrap().partitions[0].group;
     take_step(&client, 7, group, BarrierStep::Hold).await.unwrap();
+
     let (term, index) = take_step(&client, 7, group, BarrierStep::Note).await.unwrap().unwrap();
     take_step(&client, 7, group, BarrierStep::Release).await.unwrap();
     let ended = take_step(&client, 7, group, BarrierStep::Release).await.unwrap_err();
     assert!(ended.to_string().contains("E2415"), "{ended}");
     producer.end(true);
 
-    let (name, channels, saved) = ("monday".to_owned(), Vec::new(), Vec::new());
+    let name = "monday".to_owned();
+    let channels = Vec::new();
+    let saved = Vec::new();
     let step = BackupStep { name, token: 7, channels, reads_back: true, group, saved };
     for _ in 0..120 {
         let progress = client.admin().back_up(step.clone()).await.unwrap();
@@ -228,11 +240,14 @@ async fn a_step_saves_the_state_of_its_barrier() {
 /// offsets without a word.
 #[test]
 fn an_import_refuses_a_node_whose_raft_log_alone_has_a_commit() {
-    let (old, new) = (Cluster::of(1), Cluster::of(1));
+    let old = Cluster::of(1);
+    let new = Cluster::of(1);
     old.create("orders", &[]);
+
     let mut producer = Producer::new(&old, "shop");
     producer.write(0, "paid");
     old.down();
+
     let data = old.dir().join("node-0/data");
     let path = segment(&data.join("logs"));
     let synced = std::fs::read(&path).unwrap();

@@ -91,9 +91,12 @@ fn range(plan: &Plan<'_>) -> Vec<BTreeSet<LogId>> {
         let readers = shares.iter_mut().zip(&plan.members).filter(wants);
         let readers: Vec<&mut BTreeSet<LogId>> = readers.map(|(share, _)| share).collect();
         let count = u32::try_from(readers.len()).unwrap_or(u32::MAX);
-        let (least, more) = (topic.partitions.checked_div(count), topic.partitions.checked_rem(count));
-        let (least, mut more) = (least.unwrap_or(0), more.unwrap_or(0));
+        let least = topic.partitions.checked_div(count);
+        let more = topic.partitions.checked_rem(count);
+        let least = least.unwrap_or(0);
+        let mut more = more.unwrap_or(0);
         let mut logs = topic.logs();
+
         for share in readers {
             let length = least.saturating_add(more.min(1));
             more = more.saturating_sub(1);
@@ -115,6 +118,7 @@ fn uniform(plan: &Plan<'_>) -> Vec<BTreeSet<LogId>> {
             }
         }
     }
+
     for log in free {
         if let Some(member) = shares.poorest(log) {
             shares.give(member, log);
@@ -167,7 +171,8 @@ impl<'a> Shares<'a> {
 
     /// A partition of `rich`, and a member that wants it and has at least two partitions less.
     fn better_place(&self, rich: usize, looks: &mut usize) -> Option<(LogId, usize)> {
-        let (share, size) = (self.of_members.get(rich)?, self.size(rich));
+        let share = self.of_members.get(rich)?;
+        let size = self.size(rich);
         let mut best: Option<(usize, LogId, usize)> = None;
         for (subscription, members) in self.by_size.iter().enumerate() {
             let Some((poor_size, poor)) = members.first() else { continue };
@@ -175,6 +180,7 @@ impl<'a> Shares<'a> {
             if *poor_size >= limit {
                 continue;
             }
+
             let found =
                 share.iter().rev().take(*looks).position(|log| self.plan.includes(subscription, *log));
             *looks = looks.saturating_sub(found.map_or(share.len(), |place| place.saturating_add(1)));
@@ -202,6 +208,7 @@ impl<'a> Shares<'a> {
                     rich.insert((poor_size.saturating_add(1), to));
                 }
             }
+
             if !has_moved {
                 return;
             }
@@ -276,7 +283,8 @@ mod tests {
             let all: BTreeSet<LogId> = plan.topics.iter().flat_map(|topic| topic.logs()).collect();
             prop_assert_eq!(shares.iter().map(BTreeSet::len).sum::<usize>(), all.len());
             prop_assert_eq!(&shares.iter().flatten().copied().collect::<BTreeSet<_>>(), &all);
-            let (least, more) = (all.len() / members.len(), all.len() % members.len());
+            let least = all.len() / members.len();
+            let more = all.len() % members.len();
             // The members with most partitions keep one more, if there is one.
             let existing: Vec<_> = members.iter().map(|(_, kept)| (0, &all & kept)).collect();
             let mut sizes: Vec<usize> = existing.iter().map(|(_, kept)| kept.len()).collect();

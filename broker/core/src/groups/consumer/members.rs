@@ -73,6 +73,7 @@ impl ConsumerMember {
             out.put(&text(name));
         });
         out.put(&text(&self.pattern.text)).put(&self.pattern.reader.is_some());
+
         if let Some(reader @ (principal, attributes)) = &self.pattern.reader {
             match (principal, *attributes == Attributes::default()) {
                 (Principal::Anonymous, true) => out.put(&(0_u8, text(""))),
@@ -81,6 +82,7 @@ impl ConsumerMember {
                 (Principal::Role(_), true) | (_, false) => out.put(&WITH_ATTRIBUTES).put(reader),
             };
         }
+
         out.put(&self.assignor);
         out.put(&millis(self.rebalance_timeout)).put(&self.epoch).put(&self.epoch_before);
         out.set(&self.assigned, ANY).set(&self.releasing, ANY).set(&self.target, ANY);
@@ -112,6 +114,7 @@ impl ConsumerMember {
             session_end: now.saturating_add(session),
             ..Self::default()
         };
+
         member.release_end = now.saturating_add(member.rebalance_timeout);
         member.count_names();
         Ok(member)
@@ -167,6 +170,7 @@ impl ConsumerMember {
             }
             self.releasing.extend(lost);
         }
+
         // All at once, and with the next epoch. So a late commit for a released partition has an old one.
         if owned.is_some_and(|owned| owned.is_disjoint(&self.releasing)) {
             for log in std::mem::take(&mut self.releasing) {

@@ -50,7 +50,8 @@ impl GroupBudgets {
 impl ConsumerGroups<'_> {
     /// Checks that the client may claim one more name.
     pub(crate) fn admit_name(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, ErrorCode> {
-        let (budget, all) = (&self.shared.budgets.names, wide(catalogue.claim_count()));
+        let budget = &self.shared.budgets.names;
+        let all = wide(catalogue.claim_count());
         let names = catalogue.claimed_names().map(|name| (name, 1));
         self.admit_to(budget, catalogue.claim(name).is_none().into(), all, names)
     }
@@ -85,6 +86,7 @@ impl ConsumerGroups<'_> {
         if set.is_empty() || self.context.limited_client().is_none() {
             return Ok([None, None]);
         }
+
         let freed = offset_bytes(set.iter().filter_map(|(log, _)| replaced?.offsets.get(log)));
         let more = offset_bytes(set.iter().map(|(_, offset)| offset)).saturating_sub(freed);
         let sizes = state.groups().map(|(name, group)| (name, ConsumerGroup::offset_bytes(group)));
@@ -104,7 +106,8 @@ impl ConsumerGroups<'_> {
         shards: impl Iterator<Item = &'a Shard> + Clone,
         bytes: usize,
     ) -> Result<Option<Share>, ErrorCode> {
-        let (budget, all) = (&self.shared.budgets.node_member_bytes, shards.clone().map(Shard::bytes).sum());
+        let budget = &self.shared.budgets.node_member_bytes;
+        let all = shards.clone().map(Shard::bytes).sum();
         self.admit_to(budget, wide(bytes), wide(all), shards.flat_map(Shard::sizes))
     }
 

@@ -68,7 +68,8 @@ impl ConsumerGroups<'_> {
         request: TxnOffsetCommitRequest,
         protocol: Protocol,
     ) -> TxnOffsetCommitResponse {
-        let (id, epoch) = (request.transactional_id.as_str(), request.generation_id);
+        let id = request.transactional_id.as_str();
+        let epoch = request.generation_id;
         let producer = ProducerEpoch { id: ProducerId(request.producer_id), epoch: request.producer_epoch };
         let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
         let located = async {
@@ -78,6 +79,7 @@ impl ConsumerGroups<'_> {
         };
         let located = located.await;
         let (set, mut topics) = self.check_offsets(located, request.topics.into_iter().map(plain).collect());
+
         if !set.is_empty()
             && let Ok(located) = located
             && let Err(error_code) =
@@ -95,7 +97,8 @@ impl ConsumerGroups<'_> {
         self,
         requests: Vec<OffsetFetchRequestGroup>,
     ) -> Vec<OffsetFetchResponseGroup> {
-        let (deadline, mut responses) = (self.context.effects().after(STABLE_WAIT), Vec::new());
+        let deadline = self.context.effects().after(STABLE_WAIT);
+        let mut responses = Vec::new();
         for request in requests {
             responses.push(self.offsets(request, Some(deadline)).await);
         }
@@ -122,22 +125,26 @@ impl ConsumerGroups<'_> {
         let permit = Box::new(permit.await.map_err(code_of)?);
         let finished = coordinator.last_finished(located.group, &permit.transaction);
         let offsets: BTreeSet<_> = set.iter().map(|(log, set)| (*log, set.offset.0)).collect();
+
         if writer.protocol == Protocol::Old
             && !session.offsets.admits(located.group, (located.name, offsets), &permit.transaction, finished)
         {
             // The only error after which every client repeats this request: `findings/kafkajs-offsets-retries.sh`.
             return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         }
+
         remove_outdated(located).await?;
         for part in set.chunks(LOGS_PER_ENTRY_MAX) {
             let logs: BTreeSet<LogId> = part.iter().map(|(log, _)| *log).collect();
             let check = |group: &mut Group, now| group.check_staging(now, sender, epoch, &logs);
             let stage = |_: Option<&ConsumerGroup>, _, claim| {
-                let (name, permit) = (located.name.to_owned(), permit.clone());
+                let name = located.name.to_owned();
+                let permit = permit.clone();
                 Some(ConsumerCommand::Stage { name, claim, permit, set: part.to_vec() })
             };
             located.commit(check, stage).await?;
         }
+
         session.offsets.staged(located.group, &permit.transaction);
         Ok(())
     }
@@ -155,8 +162,10 @@ async fn remove_outdated(located: Located<'_>) -> Result<(), ErrorCode> {
     {
         return Ok(());
     }
+
     let remove = |stored: Option<&ConsumerGroup>, _, claim| {
-        let (name, remove) = (located.name.to_owned(), outdated(stored)?);
+        let name = located.name.to_owned();
+        let remove = outdated(stored)?;
         Some(ConsumerCommand::Commit { name, claim, set: Vec::new(), remove })
     };
     located.commit(|_, _| Ok(()), remove).await

@@ -51,7 +51,8 @@ fn owning(id: &str, epoch: i32, owned: &[u32]) -> Heartbeat {
 }
 
 fn heard(id: &str, epoch: i32, next_after: u64, assignment: Option<&[u32]>) -> Result<Heard, ErrorCode> {
-    let (member_id, next_after) = (id.to_owned(), Duration::from_secs(next_after));
+    let member_id = id.to_owned();
+    let next_after = Duration::from_secs(next_after);
     Ok(Heard { member_id, epoch, next_after, assignment: assignment.map(logs) })
 }
 
@@ -84,12 +85,14 @@ fn a_partition_moves_after_its_member_has_released_it() {
     // `b` has to wait, so it comes back soon.
     assert_eq!(group.heartbeat(ms(1_000), all_fields("b", 0, &[]), &orders), heard("b", 3, 1, Some(&[])));
     assert_eq!(group.heartbeat(ms(2_000), unchanged("b", 3), &orders), heard("b", 3, 1, None));
+
     // `a` keeps its epoch until it has released the partitions.
     assert_eq!(group.heartbeat(ms(3_000), unchanged("a", 2), &orders), heard("a", 2, 3, Some(&[0, 1])));
     assert_eq!(group.heartbeat(ms(3_010), unchanged("b", 3), &orders), heard("b", 3, 1, None));
     assert_eq!(group.state(), "Reconciling");
     assert_eq!(group.heartbeat(ms(3_020), owning("a", 2, &[0, 1]), &orders), heard("a", 3, 3, None));
     assert_eq!(group.heartbeat(ms(4_010), unchanged("b", 3), &orders), heard("b", 3, 3, Some(&[2, 3])));
+
     // `b` leaves, and `a` takes over at its next heartbeat.
     assert_eq!(group.heartbeat(ms(5_000), unchanged("b", -1), &orders), heard("b", -1, 0, None));
     assert_eq!(group.heartbeat(ms(6_020), unchanged("a", 3), &orders), heard("a", 4, 3, Some(&[0, 1, 2, 3])));
@@ -105,6 +108,7 @@ fn a_member_that_does_not_release_its_partitions_is_removed() {
         assert_eq!(group.heartbeat(ms(second * 1_000), unchanged("a", 2), &orders), heard("a", 2, 3, None));
         group.heartbeat(ms(second * 1_000), unchanged("b", 3), &orders).unwrap();
     }
+
     assert_eq!(group.deadline(), Some(ms(31_000)));
     group.advance(ms(31_000));
     assert_eq!(group.heartbeat(ms(31_000), unchanged("a", 2), &orders), Err(ErrorCode::UNKNOWN_MEMBER_ID));
@@ -112,6 +116,7 @@ fn a_member_that_does_not_release_its_partitions_is_removed() {
         group.heartbeat(ms(31_000), unchanged("b", 3), &orders),
         heard("b", 4, 3, Some(&[0, 1, 2, 3]))
     );
+
     // A silent member is removed after its session.
     assert_eq!(group.deadline(), Some(ms(31_000) + LIMITS.session));
     group.advance(ms(31_000) + LIMITS.session);
@@ -121,7 +126,8 @@ fn a_member_that_does_not_release_its_partitions_is_removed() {
 /// The new process of a static member gets its old partitions, and the other members notice nothing.
 #[test]
 fn a_static_member_restarts_without_a_rebalance() {
-    let (mut group, instance) = (alone(), Some("host-s"));
+    let mut group = alone();
+    let instance = Some("host-s");
     let join = |id: &str| Heartbeat { sender: sender(id, instance), ..all_fields(id, 0, &[]) };
     let beat = |id: &str, epoch| Heartbeat { sender: sender(id, instance), ..unchanged(id, epoch) };
     group.heartbeat(ms(1_000), join("s1"), &orders).unwrap();
@@ -134,6 +140,7 @@ fn a_static_member_restarts_without_a_rebalance() {
     assert_eq!(group.heartbeat(ms(4_000), join("s2"), &orders), heard("s2", 3, 3, Some(&[2, 3])));
     assert_eq!(group.heartbeat(ms(4_000), beat("s1", 3), &orders), Err(ErrorCode::FENCED_INSTANCE_ID));
     assert_eq!(group.heartbeat(ms(4_000), unchanged("a", 3), &orders), heard("a", 3, 3, None));
+
     // An administrator removes it by its instance id.
     assert_eq!(group.remove(&sender("", instance)), Ok(()));
     assert_eq!(group.heartbeat(ms(5_000), beat("s2", 3), &orders), Err(ErrorCode::UNKNOWN_MEMBER_ID));
@@ -146,6 +153,7 @@ fn a_lost_answer_is_given_again() {
     group.heartbeat(ms(2_000), unchanged("b", -1), &orders).unwrap();
     assert_eq!(group.heartbeat(ms(3_000), unchanged("a", 3), &orders), heard("a", 4, 3, Some(&[0, 1, 2, 3])));
     assert_eq!(group.heartbeat(ms(3_000), unchanged("a", 3), &orders), Err(ErrorCode::FENCED_MEMBER_EPOCH));
+
     let again = group.heartbeat(ms(4_000), all_fields("a", 3, &[0, 1]), &orders);
     assert_eq!(again, heard("a", 4, 3, Some(&[0, 1, 2, 3])));
     assert_eq!(
@@ -161,6 +169,7 @@ fn only_members_that_know_their_epoch_commit() {
         group.check(&sender(id, None), epoch, &logs(numbers))
     };
     assert_eq!(check(&group, "a", 3, &[0]), Ok(()));
+
     // The answer with epoch 3 may be on its way. But partition 2 belongs to `b` now.
     assert_eq!(check(&group, "a", 2, &[0, 1]), Ok(()));
     assert_eq!(check(&group, "a", 2, &[2]), Err(ErrorCode::STALE_MEMBER_EPOCH));
@@ -179,6 +188,7 @@ fn members_keep_their_partitions_after_a_change_of_the_coordinator() {
     assert_eq!(group.heartbeat(ms(60_000), unchanged("a", 3), &orders), heard("a", 3, 3, None));
     assert_eq!(group.state(), "Stable");
     assert_eq!(group.heartbeat(ms(60_000), unchanged("c", 3), &orders), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+
     group.heartbeat(ms(61_000), unchanged("a", -1), &orders).unwrap();
     // `b` has not returned, and may still read its partitions.
     assert_eq!(
@@ -201,7 +211,8 @@ fn the_next_coordinator_notices_topics_that_have_changed() {
 fn the_next_coordinator_assigns_nothing_until_it_knows_the_topics_of_all_patterns() {
     let pattern = Pattern { text: "o.*".to_owned(), reader: None };
     let matching = || vec![(pattern.clone(), Arc::new(BTreeSet::from(["orders".to_owned()])))];
-    let (mut group, join) = (alone(), all_fields("b", 0, &[]));
+    let mut group = alone();
+    let join = all_fields("b", 0, &[]);
     let join = Heartbeat { names: None, pattern: Some(pattern.clone()), matching: matching(), ..join };
     group.heartbeat(ms(1_000), join, &orders).unwrap();
     group.heartbeat(ms(1_100), unchanged("a", 2), &orders).unwrap();
@@ -226,6 +237,7 @@ fn new_topics_and_partitions_are_noticed_within_a_second() {
     let grown = group.heartbeat(ms(1_000), unchanged("a", 2), &topic(1, 5));
     assert_eq!(grown, heard("a", 3, 3, Some(&[0, 1, 2, 3, 4])));
     assert_eq!(group.heartbeat(ms(2_000), unchanged("a", 3), &|_| None), heard("a", 3, 3, Some(&[])));
+
     let recreated = group.heartbeat(ms(3_000), owning("a", 3, &[]), &topic(2, 1));
     let first = LogId { generation: Generation(2), partition: Partition(0) };
     assert_eq!(recreated.unwrap().assignment, Some([first].into()));
@@ -233,7 +245,8 @@ fn new_topics_and_partitions_are_noticed_within_a_second() {
 
 #[test]
 fn an_empty_group_takes_members_of_both_types() {
-    let (mut group, mut out) = (Group::Consumer(shared()), Answers::new());
+    let mut group = Group::Consumer(shared());
+    let mut out = Answers::new();
     assert!(group.classic().is_none());
     assert_eq!(group.leave(ms(2_000), &[sender("a", None), sender("b", None)], &mut out), [Ok(()), Ok(())]);
     let classic = group.classic().unwrap();

@@ -97,6 +97,7 @@ impl World {
             self.ids += 1;
             sending.id = format!("member-{}", self.ids);
         }
+
         let sends_all = epoch == 0 || sending.sends_all;
         let has_pattern = client == WITH_PATTERN;
         let topics = || BTreeSet::from(["t".to_owned()]);
@@ -111,7 +112,9 @@ impl World {
             owned: (sends_all || sending.has_news).then(|| sending.reads.clone()),
             ..Heartbeat::default()
         };
-        (sending.sends_all, sending.has_news) = (false, false);
+
+        sending.sends_all = false;
+        sending.has_news = false;
         let topic = self.topic;
         self.group.consumer().unwrap().heartbeat(self.now, heartbeat, &|_| Some(topic))
     }
@@ -130,7 +133,8 @@ impl World {
                 client.told = heard.assignment.or(client.told.take());
             }
             Err(ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID) => {
-                (client.epoch, client.told) = (0, None);
+                client.epoch = 0;
+                client.told = None;
                 client.reads.clear();
             }
             // A static member that crashed has to wait for the end of its old session.
@@ -177,7 +181,8 @@ impl World {
     fn apply(&mut self, client: usize) {
         let client = &mut self.clients[client];
         if let Some(told) = client.told.take() {
-            (client.reads, client.has_news) = (told, true);
+            client.reads = told;
+            client.has_news = true;
         }
     }
 
@@ -193,6 +198,7 @@ impl World {
             save(&mut self.group, &mut whole);
             assert_eq!(self.stored.members, whole.members, "the writes have every change");
         }
+
         let mut read = BTreeSet::new();
         for client in self.clients.iter().filter(|client| self.may_read(client)) {
             for log in &client.reads {

@@ -52,6 +52,7 @@ async fn a_member_gets_its_partitions_commits_and_leaves() {
     let joined = send(&broker, joining("a")).await;
     let [topic] = &partitions(&joined)[..] else { panic!("{joined:?}") };
     assert_eq!((topic.partitions.as_slice(), joined.heartbeat_interval_ms), (&[0, 1][..], 3_000));
+
     let epoch = joined.member_epoch;
     assert_eq!(commit(&broker, (epoch, "a"), "orders", 5).await, ErrorCode::NONE);
     assert_eq!(commit(&broker, (epoch + 1, "a"), "orders", 6).await, ErrorCode::STALE_MEMBER_EPOCH);
@@ -64,10 +65,12 @@ async fn a_member_gets_its_partitions_commits_and_leaves() {
     // Tools see it in three ways.
     let group = describe(&broker).await;
     assert_eq!((group.group_state.as_str(), group.assignor_name.as_str()), ("Stable", "uniform"));
+
     let assignment = &group.members[0].assignment.topic_partitions;
     assert_eq!((assignment[0].topic_name.as_str(), &assignment[0].partitions), ("orders", &vec![0, 1]));
     let group = described(&broker).await;
     assert_eq!((group.group_state.as_str(), group.protocol_type.as_str()), ("Stable", "consumer"));
+
     let listed = broker.consumer_groups().list().unwrap();
     assert_eq!(listed[0].group_type, "consumer");
     let request = ConsumerRequest::Describe { name: "billing".to_owned() };
@@ -82,6 +85,7 @@ async fn a_member_gets_its_partitions_commits_and_leaves() {
     assert_eq!(send(&broker, unchanged("a", -1)).await.member_epoch, -1);
     assert_eq!(broker.consumer_groups().describe_consumers("billing").await, Ok(None));
     assert_eq!(join(&broker, "").await.error_code, ErrorCode::NONE);
+
     let refused = send(&broker, joining("a")).await;
     assert_eq!(refused.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     assert!(refused.error_message.unwrap().contains("`group.protocol=classic`"));
@@ -92,12 +96,15 @@ async fn a_member_gets_its_partitions_commits_and_leaves() {
 async fn a_lost_coordinator_costs_no_offset_and_no_rebalance() {
     let (mut node, broker) = start().await;
     let joined = send(&broker, joining("a")).await;
-    let (epoch, owned) = (joined.member_epoch, partitions(&joined));
+    let epoch = joined.member_epoch;
+    let owned = partitions(&joined);
     assert_eq!(commit(&broker, (epoch, "a"), "orders", 5).await, ErrorCode::NONE);
+
     drop(broker);
     node.restart_after(|_| {}).await;
     let next = node.broker(LIMITS);
     assert_eq!(commit(&next, (epoch, "a"), "orders", 7).await, ErrorCode::NONE);
+
     let back = send(&next, unchanged("a", epoch)).await;
     assert_eq!((back.error_code, back.member_epoch, back.assignment), (ErrorCode::NONE, epoch, None));
     let all_fields = ConsumerGroupHeartbeatRequest {
@@ -149,10 +156,12 @@ async fn a_member_subscribes_to_a_pattern() {
     };
     let refused = send(&broker, pattern("(")).await;
     assert_eq!(refused.error_code, ErrorCode::INVALID_REGULAR_EXPRESSION);
+
     let joined = send(&broker, pattern("^orders(-new)?")).await;
     assert_eq!(partitions(&joined).len(), 1);
     create(&broker, "orders-new").await;
     create(&broker, "other").await;
+
     // The group looks for changes at most once in 200 ms.
     let mut epoch = joined.member_epoch;
     let mut found: BTreeMap<_, _> =
@@ -179,6 +188,7 @@ async fn a_pattern_selects_only_topics_that_the_member_may_read() {
     };
     allow("read", "group:billing").await;
     allow("describe", "channel:*").await;
+
     let alice = broker.serve_as(Principal::User("alice".to_owned()));
     let everything = |member_id| ConsumerGroupHeartbeatRequest {
         subscribed_topic_names: None,
@@ -187,17 +197,20 @@ async fn a_pattern_selects_only_topics_that_the_member_may_read() {
     };
     let mut heard = send(&alice, everything("alice")).await;
     assert_eq!((heard.error_code, partitions(&heard)), (ErrorCode::NONE, Vec::new()));
+
     allow("read", "channel:orders").await;
     eventually_async("alice gets partitions", async || {
         heard = send(&alice, unchanged("alice", heard.member_epoch)).await;
         !partitions(&heard).is_empty()
     })
     .await;
+
     // The group assigns partitions at most once in 200 ms.
     eventually_async("bob gets partitions", async || {
         !partitions(&send(&broker, everything("bob")).await).is_empty()
     })
     .await;
+
     let topics = describe(&broker).await.members.into_iter().map(|member| {
         let assigned = member.target_assignment.topic_partitions.into_iter();
         assigned.map(|topic| (topic.topic_name, topic.partitions)).collect::<Vec<_>>()

@@ -49,17 +49,20 @@ pub(super) async fn join(broker: &Broker, member_id: &str) -> JoinGroupResponse 
         protocols: vec![JoinGroupRequestProtocol { name: "range".to_owned(), metadata: subscription }],
         ..JoinGroupRequest::default()
     };
+
     let options = JoinOptions { id_required: true, may_skip: true };
     let joined = broker.consumer_groups().join(request.clone(), options, CLIENT).await;
     if joined.error_code != ErrorCode::MEMBER_ID_REQUIRED {
         return joined;
     }
+
     let request = JoinGroupRequest { member_id: joined.member_id, ..request };
     broker.consumer_groups().join(request, options, CLIENT).await
 }
 
 async fn sync(broker: &Broker, joined: &JoinGroupResponse) -> Bytes {
-    let (member_id, assignment) = (joined.member_id.clone(), Bytes::from_static(EVERYTHING));
+    let member_id = joined.member_id.clone();
+    let assignment = Bytes::from_static(EVERYTHING);
     let request = SyncGroupRequest {
         group_id: "billing".to_owned(),
         generation_id: joined.generation_id,
@@ -67,6 +70,7 @@ async fn sync(broker: &Broker, joined: &JoinGroupResponse) -> Bytes {
         assignments: vec![SyncGroupRequestAssignment { member_id, assignment }],
         ..SyncGroupRequest::default()
     };
+
     let synced = broker.consumer_groups().sync(request).await;
     assert_eq!(synced.error_code, ErrorCode::NONE);
     synced.assignment
@@ -151,18 +155,22 @@ async fn a_member_reads_commits_and_leaves() {
     assert_eq!((joined.error_code, joined.members.len()), (ErrorCode::NONE, 1));
     assert_eq!(sync(&broker, &joined).await, EVERYTHING);
     assert_eq!(heartbeat(&broker, &joined).await, ErrorCode::NONE);
+
     let member = (joined.generation_id, joined.member_id.as_str());
     assert_eq!(commit(&broker, member, "orders", 5).await, ErrorCode::NONE);
     assert_eq!(commit(&broker, member, "unknown", 5).await, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(commit(&broker, NO_MEMBER, "orders", 6).await, ErrorCode::UNKNOWN_MEMBER_ID);
     assert_eq!(committed(&broker).await, at(5));
+
     let group = described(&broker).await;
     assert_eq!((group.group_state.as_str(), group.protocol_data.as_str()), ("Stable", "range"));
     assert_eq!(group.members[0].member_assignment, EVERYTHING);
+
     let groups = broker.consumer_groups();
     assert_eq!(groups.delete("billing").await, Err(ErrorCode::NON_EMPTY_GROUP));
     leave(&broker, &joined).await;
     assert_eq!(described(&broker).await.group_state, "Empty");
+
     let listed = groups.list().unwrap();
     assert_eq!((listed.len(), listed[0].group_id.as_str()), (1, "billing"));
     assert_eq!(commit(&broker, NO_MEMBER, "orders", 6).await, ErrorCode::NONE);
@@ -210,6 +218,7 @@ async fn a_group_keeps_its_member_when_its_coordinator_restarts() {
     let reset = ConsumerRequest::SetOffsets { name: "billing".to_owned(), offsets: vec![(log, Offset(0))] };
     assert!(matches!(broker.consumer_groups().answer(reset).await, Err(BrokerError::ConsumersActive { .. })));
     assert_eq!(broker.consumer_groups().delete("billing").await, Err(ErrorCode::NON_EMPTY_GROUP));
+
     let before = last_entry(&node).await;
     assert_eq!(heartbeat(&broker, &joined).await, ErrorCode::NONE);
     assert_eq!(last_entry(&node).await, before, "a heartbeat costs no entry");
@@ -229,6 +238,7 @@ async fn the_offset_of_a_topic_that_was_created_again_is_its_first_one() {
     assert_eq!(committed(&broker).await, at(0));
     assert_eq!(commit(&broker, NO_MEMBER, "orders", 3).await, ErrorCode::NONE);
     assert_eq!(committed(&broker).await, at(3));
+
     let partitions = vec![OffsetDeleteRequestPartition { partition_index: 0 }];
     let topics = vec![OffsetDeleteRequestTopic { name: "orders".to_owned(), partitions }];
     let request = OffsetDeleteRequest { group_id: "billing".to_owned(), topics };
@@ -244,6 +254,7 @@ async fn an_operator_changes_only_groups_without_members() {
     assert_eq!(commit(&broker, NO_MEMBER, "orders", 5).await, ErrorCode::NONE);
     let joined = join(&broker, "").await;
     sync(&broker, &joined).await;
+
     let name = || "billing".to_owned();
     let describe =
         async || match broker.consumer_groups().answer(ConsumerRequest::Describe { name: name() }).await {
@@ -255,6 +266,7 @@ async fn an_operator_changes_only_groups_without_members() {
         let at = |partition: ConsumerPartitionInfo| (partition.committed.map(Offset::get), partition.member);
         partitions.map(at).collect::<Vec<_>>()
     };
+
     assert_eq!(offsets().await, [(Some(5), Some(0)), (None, Some(0))]);
     let log = broker.channels().find_log(ChannelRef::Name("orders"), 1, Operation::Read).unwrap();
     let set = || ConsumerRequest::SetOffsets { name: name(), offsets: vec![(log, Offset(3))] };
@@ -265,6 +277,7 @@ async fn an_operator_changes_only_groups_without_members() {
     leave(&broker, &joined).await;
     assert_eq!(broker.consumer_groups().answer(set()).await, Ok(Answer::Done));
     assert_eq!(offsets().await, [(Some(5), None), (Some(3), None)]);
+
     let summary = ConsumerGroupSummary { name: name(), state: "Empty".to_owned(), members: 0 };
     let list = ConsumerRequest::List { stored_by: GROUP };
     assert_eq!(broker.consumer_groups().answer(list).await, Ok(Answer::ConsumerGroups(vec![summary])));
@@ -283,6 +296,7 @@ async fn a_restore_adds_only_commits_that_are_missing_and_that_no_member_reads()
     create(&broker, "restored").await;
     assert_eq!(commit(&broker, NO_MEMBER, "orders", 5).await, ErrorCode::NONE);
     sync(&broker, &join(&broker, "").await).await;
+
     let name = || "billing".to_owned();
     let add = async |partitions: &[(&str, i32)]| {
         let commits = partitions.iter().map(|(topic, partition)| {
@@ -313,6 +327,7 @@ async fn a_stopping_node_releases_waiting_members() {
     let (_node, broker) = start().await;
     let first = join(&broker, "").await;
     assert_eq!(first.error_code, ErrorCode::NONE);
+
     // The second member waits until the first one joins again.
     let waiting = {
         let broker = Arc::clone(&broker);
@@ -335,6 +350,7 @@ async fn a_negative_commit_is_stored_and_is_no_position() {
         assert_eq!(commit(&broker, NO_MEMBER, "orders", offset).await, ErrorCode::NONE);
         assert_eq!(committed(&broker).await, at(offset));
     }
+
     let described =
         broker.consumer_groups().answer(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
     let Ok(Answer::ConsumerGroup(Some(group))) = described else { panic!("{described:?}") };
@@ -351,10 +367,12 @@ async fn a_member_without_a_commit_is_behind_by_all_records() {
     let log = broker.channels().find_log(ChannelRef::Name("orders"), 1, Operation::Write).unwrap();
     broker.records().produce(log, crate::test_node::batch_of(&["a", "b", "c"])).await.unwrap();
     sync(&broker, &join(&broker, "").await).await;
+
     let listed = &broker.monitoring().own_lags(broker.attached().unwrap()).await.groups;
     let shown: Vec<_> =
         listed.iter().map(|lag| (&*lag.name, &*lag.state, lag.members, lag.records)).collect();
     assert_eq!(shown, [("billing", "Stable", 1, Some(3))]);
+
     // Regression: Karapace 6.2.0 never commits, and the alert for lag could not tell it from a group that is behind.
     assert!(
         broker.monitoring().own_lags(broker.attached().unwrap()).await.without_commits.contains("billing")

@@ -44,16 +44,19 @@ fn sync(sender: Sender, epoch: i32, assignments: &[(&str, &'static str)]) -> Syn
 
 /// A group with the members `a` and `b` in epoch 1. `b` is static.
 fn stable() -> ClassicGroup {
-    let (mut group, mut out) = (ClassicGroup::new(LIMITS, 0), Answers::new());
+    let mut group = ClassicGroup::new(LIMITS, 0);
+    let mut out = Answers::new();
     group.join(ms(0), 1, join(sender("", None), "a"), &mut out);
     group.join(ms(100), 2, join(sender("", Some("host-b")), "b"), &mut out);
     assert_eq!(out, [], "the coordinator waits for more members");
     assert_eq!(group.deadline(), Some(ms(600)));
+
     group.advance(ms(600), &mut out);
     let joined = joined(&mut out);
     let leader = joined[0].1.as_ref().unwrap();
     assert_eq!((leader.generation_id, leader.leader.as_str(), leader.members.len()), (1, "a", 2));
     assert!(joined[1].1.as_ref().unwrap().members.is_empty(), "only the leader needs the members");
+
     group.sync(ms(700), 3, sync(sender("b", Some("host-b")), 1, &[]), &mut out);
     assert_eq!((out.len(), group.state), (0, GroupState::CompletingRebalance));
     group.sync(ms(700), 4, sync(sender("a", None), 1, &[("a", "0"), ("b", "1")]), &mut out);
@@ -64,14 +67,18 @@ fn stable() -> ClassicGroup {
 
 #[test]
 fn a_new_member_makes_the_others_join_again() {
-    let (mut group, mut out) = (stable(), Answers::new());
-    let (a, b) = (sender("a", None), sender("b", Some("host-b")));
+    let mut group = stable();
+    let mut out = Answers::new();
+    let a = sender("a", None);
+    let b = sender("b", Some("host-b"));
     assert_eq!(group.heartbeat(ms(1_000), &a, 1), Ok(()));
+
     group.join(ms(1_000), 5, join(sender("", None), "c"), &mut out);
     assert_eq!(group.heartbeat(ms(1_100), &a, 1), Err(ErrorCode::REBALANCE_IN_PROGRESS));
     assert_eq!(group.check_commit(ms(1_100), &a, 1), Ok(()), "members commit before they join again");
     group.join(ms(1_200), 6, join(a.clone(), "-"), &mut out);
     assert_eq!(out, []);
+
     group.join(ms(1_300), 7, join(b, "-"), &mut out);
     let joined = joined(&mut out);
     assert_eq!(joined.iter().map(|(ticket, _)| *ticket).collect::<Vec<_>>(), [6, 7, 5]);
@@ -85,7 +92,8 @@ fn a_new_member_makes_the_others_join_again() {
 /// assignors of kafka-python 3.0.12 gave some static members no partition.
 #[test]
 fn the_leader_gets_static_members_before_dynamic_ones() {
-    let (mut group, mut out) = (ClassicGroup::new(LIMITS, 0), Answers::new());
+    let mut group = ClassicGroup::new(LIMITS, 0);
+    let mut out = Answers::new();
     for (ticket, id, instance) in [(1, "a", Some("host-a")), (2, "b", None), (3, "c", Some("host-c"))] {
         group.join(ms(0), ticket, join(sender("", instance), id), &mut out);
     }
@@ -98,7 +106,8 @@ fn the_leader_gets_static_members_before_dynamic_ones() {
 /// The members have a rebalance timeout of 30 s and a session timeout of 10 s.
 #[test]
 fn silent_members_delay_a_rebalance_only_for_their_session() {
-    let (mut group, mut out) = (stable(), Answers::new());
+    let mut group = stable();
+    let mut out = Answers::new();
     group.join(ms(1_000), 5, join(sender("", None), "c"), &mut out);
     assert_eq!(group.deadline(), Some(ms(10_700)));
     group.advance(ms(10_700), &mut out);
@@ -109,7 +118,8 @@ fn silent_members_delay_a_rebalance_only_for_their_session() {
 
 #[test]
 fn a_leader_that_sends_no_assignment_is_removed() {
-    let (mut group, mut out) = (ClassicGroup::new(LIMITS, 0), Answers::new());
+    let mut group = ClassicGroup::new(LIMITS, 0);
+    let mut out = Answers::new();
     group.join(ms(0), 1, join(sender("", None), "a"), &mut out);
     group.join(ms(0), 2, join(sender("", None), "b"), &mut out);
     group.advance(ms(500), &mut out);
@@ -119,6 +129,7 @@ fn a_leader_that_sends_no_assignment_is_removed() {
         assert_eq!(group.heartbeat(ms(second * 1_000), &sender("a", None), 1), Ok(()));
         group.advance(ms(second * 1_000), &mut out);
     }
+
     assert_eq!(out, []);
     group.advance(ms(30_500), &mut out);
     assert_eq!(synced(&mut out), [(3, Err(ErrorCode::REBALANCE_IN_PROGRESS))]);
@@ -129,9 +140,11 @@ fn a_leader_that_sends_no_assignment_is_removed() {
 /// A restarted static member gets its old assignment, and the other members notice nothing.
 #[test]
 fn a_static_member_restarts_without_a_rebalance() {
-    let (mut group, mut out) = (stable(), Answers::new());
+    let mut group = stable();
+    let mut out = Answers::new();
     let old = sender("b", Some("host-b"));
     group.join(ms(2_000), 5, join(sender("", Some("host-b")), "b2"), &mut out);
+
     let joined = joined(&mut out).remove(0).1.unwrap();
     assert_eq!((joined.generation_id, joined.member_id.as_str(), joined.leader.as_str()), (1, "b2", "a"));
     let new = sender("b2", Some("host-b"));
@@ -140,6 +153,7 @@ fn a_static_member_restarts_without_a_rebalance() {
     assert_eq!(group.heartbeat(ms(2_200), &old, 1), Err(ErrorCode::FENCED_INSTANCE_ID));
     assert_eq!(group.check_commit(ms(2_200), &old, 1), Err(ErrorCode::FENCED_INSTANCE_ID));
     assert_eq!(group.heartbeat(ms(2_200), &sender("a", None), 1), Ok(()));
+
     // An administrator removes it by its instance id.
     assert_eq!(group.leave(ms(2_300), &[sender("", Some("host-b"))], &mut out), [Ok(())]);
     assert_eq!(group.heartbeat(ms(2_400), &new, 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
@@ -149,12 +163,14 @@ fn a_static_member_restarts_without_a_rebalance() {
 /// kafkajs calls its assignor `RoundRobinAssigner`, which no other client knows.
 #[test]
 fn a_member_without_a_common_assignor_is_refused() {
-    let (mut group, mut out) = (stable(), Answers::new());
+    let mut group = stable();
+    let mut out = Answers::new();
     let other = Join {
         protocols: vec![("RoundRobinAssigner".to_owned(), Bytes::new())],
         ..join(sender("", None), "c")
     };
     group.join(ms(1_000), 5, other, &mut out);
+
     let connect = Join { protocol_type: "connect".to_owned(), ..join(sender("", None), "c") };
     group.join(ms(1_000), 6, connect, &mut out);
     let refused = Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -164,13 +180,15 @@ fn a_member_without_a_common_assignor_is_refused() {
 
 #[test]
 fn the_assignor_that_most_members_prefer_is_chosen() {
-    let (mut group, mut out) = (ClassicGroup::new(LIMITS, 0), Answers::new());
+    let mut group = ClassicGroup::new(LIMITS, 0);
+    let mut out = Answers::new();
     for (ticket, protocols) in [(1, ["sticky", "range"]), (2, ["range", "sticky"]), (3, ["range", "sticky"])]
     {
         let protocols = protocols.map(|name| (name.to_owned(), Bytes::new())).to_vec();
         let join = Join { protocols, ..join(sender("", None), &format!("m{ticket}")) };
         group.join(ms(0), ticket, join, &mut out);
     }
+
     group.advance(ms(500), &mut out);
     assert!(
         joined(&mut out)
@@ -182,9 +200,11 @@ fn the_assignor_that_most_members_prefer_is_chosen() {
 /// A client that never sees its id leaves no member behind.
 #[test]
 fn a_new_member_joins_with_the_id_that_it_was_given() {
-    let (mut group, mut out) = (ClassicGroup::new(LIMITS, 0), Answers::new());
+    let mut group = ClassicGroup::new(LIMITS, 0);
+    let mut out = Answers::new();
     let first = |id: &str| Join { id_required: true, ..join(sender(id, None), "a") };
     group.join(ms(0), 1, first(""), &mut out);
+
     let required = not_joined(ErrorCode::MEMBER_ID_REQUIRED, "a".to_owned());
     assert_eq!(out, [(1, Reply::Joined(required))]);
     assert!(group.members.is_empty());
@@ -200,13 +220,17 @@ fn a_new_member_joins_with_the_id_that_it_was_given() {
 /// partitions.
 #[test]
 fn members_notice_nothing_of_a_change_of_the_coordinator() {
-    let (mut group, mut out) = (fail_over(Group::Classic(stable()), ms(60_000)), Answers::new());
+    let mut group = fail_over(Group::Classic(stable()), ms(60_000));
+    let mut out = Answers::new();
     assert_eq!(group.check_empty(), Err(ErrorCode::NON_EMPTY_GROUP));
-    let (group, a) = (group.classic().unwrap(), sender("a", None));
+
+    let group = group.classic().unwrap();
+    let a = sender("a", None);
     assert_eq!(group.deadline(), Some(ms(70_000)), "their sessions begin anew");
     assert_eq!(group.heartbeat(ms(61_000), &a, 1), Ok(()));
     assert_eq!(group.check_commit(ms(61_000), &a, 1), Ok(()));
     assert_eq!(group.check_commit(ms(61_000), &sender("c", None), 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+
     group.join(ms(62_000), 1, join(sender("", Some("host-b")), "b2"), &mut out);
     assert_eq!(joined(&mut out)[0].1.as_ref().unwrap().generation_id, 1);
     group.sync(ms(62_000), 2, sync(sender("b2", Some("host-b")), 1, &[]), &mut out);
@@ -215,7 +239,8 @@ fn members_notice_nothing_of_a_change_of_the_coordinator() {
 
 #[test]
 fn the_next_coordinator_completes_a_rebalance() {
-    let (mut group, mut out) = (ClassicGroup::new(LIMITS, 0), Answers::new());
+    let mut group = ClassicGroup::new(LIMITS, 0);
+    let mut out = Answers::new();
     group.join(ms(0), 1, join(sender("", None), "a"), &mut out);
     group.advance(ms(500), &mut out);
     out.clear();

@@ -98,7 +98,8 @@ impl World {
         self.next += 1;
         self.open.insert(self.next, (client, self.clients[client].epoch));
         let asking = &mut self.clients[client];
-        (asking.asked, asking.phase) = (Some(self.next), Phase::Waiting);
+        asking.asked = Some(self.next);
+        asking.phase = Phase::Waiting;
         self.next
     }
 
@@ -118,7 +119,8 @@ impl World {
                 self.group.classic().unwrap().join(self.now, ticket, join, &mut out);
             }
             Step::Sync(client) => {
-                let (sender, epoch) = (self.sender(client), self.clients[client].epoch);
+                let sender = self.sender(client);
+                let epoch = self.clients[client].epoch;
                 let members = self.clients[client].members.clone();
                 let ticket = self.ticket(client);
                 let share = |(at, id): (usize, &String)| {
@@ -130,7 +132,8 @@ impl World {
                 self.group.classic().unwrap().sync(self.now, ticket, sync, &mut out);
             }
             Step::Heartbeat(client) => {
-                let (sender, epoch) = (self.sender(client), self.clients[client].epoch);
+                let sender = self.sender(client);
+                let epoch = self.clients[client].epoch;
                 let heard = self.group.classic().unwrap().heartbeat(self.now, &sender, epoch);
                 self.learn(client, heard);
             }
@@ -160,6 +163,7 @@ impl World {
                 }
             }
         }
+
         save(&mut self.group, &mut self.stored);
         for (ticket, reply) in out {
             self.receive(ticket, reply);
@@ -187,16 +191,19 @@ impl World {
                 assert_eq!(owner, number, "partition {partition} has two members in epoch {epoch}");
             }
         }
+
         let client = &mut self.clients[number];
         if client.asked != Some(ticket) {
             return;
         }
+
         client.phase = Phase::Outside;
         let error = match reply {
             Reply::Joined(joined) if joined.error_code == ErrorCode::NONE => {
                 assert!(!joined.protocol_name.unwrap().is_empty() && joined.generation_id > 7);
-                (client.id, client.epoch, client.phase) =
-                    (joined.member_id, joined.generation_id, Phase::Joined);
+                client.id = joined.member_id;
+                client.epoch = joined.generation_id;
+                client.phase = Phase::Joined;
                 let leads = joined.leader == client.id && !joined.skip_assignment;
                 let members = joined.members.into_iter().map(|member| member.member_id);
                 client.members = members.filter(|_| leads).collect();
@@ -207,7 +214,8 @@ impl World {
                 return;
             }
             Reply::Synced(synced) if synced.error_code == ErrorCode::NONE => {
-                (client.phase, client.partitions) = (Phase::Assigned, synced.assignment.to_vec());
+                client.phase = Phase::Assigned;
+                client.partitions = synced.assignment.to_vec();
                 return;
             }
             Reply::Joined(refused) => refused.error_code,

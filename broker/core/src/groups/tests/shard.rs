@@ -20,7 +20,8 @@ fn empty() -> Shard {
 
 /// The member `a` has joined `billing`, and the join phase has ended.
 fn joined() -> (Shard, Output) {
-    let (mut shard, mut out) = (empty(), Output::default());
+    let mut shard = empty();
+    let mut out = Output::default();
     let member = join(sender("", None), "a");
     shard
         .change(NOW, "billing", 0, &mut out, |group, out| {
@@ -51,6 +52,7 @@ fn an_answer_waits_until_the_changes_before_it_are_durable() {
     shard.saved(LATER, "billing", Ok(()), &mut out);
     assert_eq!((answered(&mut out), out.writes.len()), (vec![(1, Ok(()))], 2));
     assert!(shard.is_emptying("billing"), "so nobody resets its offsets yet");
+
     shard.saved(LATER, "billing", Ok(()), &mut out);
     assert_eq!(answered(&mut out), [(2, Ok(()))]);
     assert!(shard.group("billing").is_none());
@@ -61,7 +63,8 @@ fn an_answer_waits_until_the_changes_before_it_are_durable() {
 /// the member back, and nobody read its partitions until its session ended.
 #[test]
 fn a_member_that_has_left_does_not_return_with_the_next_coordinator() {
-    let (mut shard, mut out) = (empty(), Output::default());
+    let mut shard = empty();
+    let mut out = Output::default();
     for (ticket, id) in [(1, "a"), (2, "b")] {
         let member = join(sender("", None), id);
         let joined = shard.change(NOW, "billing", 0, &mut out, |group, out| {
@@ -69,10 +72,12 @@ fn a_member_that_has_left_does_not_return_with_the_next_coordinator() {
         });
         joined.unwrap();
     }
+
     let now = LATER + LATER;
     shard.advance(now, &mut out);
     shard.saved(now, "billing", Ok(()), &mut out);
     leave(&mut shard, 3, &mut out);
+
     let mut stored = Membership::default();
     out.writes.drain(..).for_each(|(_, write)| stored.apply(write));
     assert_eq!(stored.members.keys().collect::<Vec<_>>(), ["b"]);
@@ -109,8 +114,8 @@ fn a_write_that_keeps_failing_is_repeated_less_often() {
 #[test]
 fn members_that_cannot_be_read_join_again() {
     let members = [("a".to_owned(), Opaque::default())].into();
-    let (stored, mut out) =
-        (Membership { epoch: 7, state: Opaque("junk".into()), members }, Output::default());
+    let stored = Membership { epoch: 7, state: Opaque("junk".into()), members };
+    let mut out = Output::default();
     let shard = Shard::load(LIMITS, NOW, [("billing", &stored)].into_iter(), &mut out);
     assert_eq!(shard.group("billing").unwrap().members(), 0);
     let [(_, write)] = &out.writes[..] else { panic!("{out:?}") };
@@ -133,6 +138,7 @@ fn a_commit_without_an_answer_leaves_no_group_in_memory() {
     let lost = shard.begin_commit("billing");
     shard.settle("billing", lost, false);
     assert!(shard.group("billing").is_none());
+
     // Raft may still apply the lost commit. So the next one is proposed, even if it seems to change
     // nothing. Its answer also decides the lost one.
     assert!(!shard.is_settled("billing"));

@@ -94,7 +94,8 @@ impl MoveWatch {
         health: &Health,
         now: Duration,
     ) -> Vec<(GroupId, u64)> {
-        let (mut busy, mut copying) = (BTreeSet::new(), BTreeSet::new());
+        let mut busy = BTreeSet::new();
+        let mut copying = BTreeSet::new();
         for report in health.nodes.iter().filter_map(|node| node.report.as_ref()) {
             for copy in report.transfers.iter().filter(|transfer| transfer.repaired.is_none()) {
                 copying.insert(copy.group);
@@ -105,7 +106,9 @@ impl MoveWatch {
                 }
             }
         }
-        let (before, mut stuck) = (std::mem::take(&mut self.changes), Vec::new());
+
+        let before = std::mem::take(&mut self.changes);
+        let mut stuck = Vec::new();
         for group in health.groups.iter().map(|group| group.group) {
             let Some(stage) = stage(catalogue, group) else { continue };
             let is_move = matches!(stage, Stage::Move { .. });
@@ -113,10 +116,12 @@ impl MoveWatch {
             let advances = is_move && replicas.any(|replica| busy.contains(&replica.node));
             let same = before.get(&group).filter(|(earlier, _)| *earlier == stage && !advances);
             let since = same.map_or(now, |(_, since)| *since);
-            let (idle, max) = (now.saturating_sub(since), if is_move { IDLE_MAX } else { SPLIT_MAX });
+            let idle = now.saturating_sub(since);
+            let max = if is_move { IDLE_MAX } else { SPLIT_MAX };
             stuck.extend((idle >= max).then_some((group, idle.as_secs())));
             self.changes.insert(group, (stage, since));
         }
+
         self.copied.retain(|(group, _), _| self.changes.contains_key(group) || copying.contains(group));
         stuck
     }
@@ -142,9 +147,11 @@ impl MoveWatch {
                     _ => reasons.clear(),
                 }
             }
+
             let since = self.unbalanced.as_ref().map_or(now, |(since, _)| *since);
             self.unbalanced = (!reasons.is_empty()).then_some((since, reasons));
         }
+
         let lasting = self.unbalanced.as_ref().filter(|(since, _)| now.saturating_sub(*since) >= IDLE_MAX);
         lasting.map(|(_, reasons)| reasons.clone()).unwrap_or_default()
     }
@@ -164,7 +171,9 @@ impl MoveWatch {
                 bytes_per_second: hot.bytes_per_second,
                 mean_bytes_per_second: hot.mean_bytes_per_second,
             });
-        let (hot, stuck) = (hot.collect(), self.stuck(&catalogue, health, now));
+
+        let hot = hot.collect();
+        let stuck = self.stuck(&catalogue, health, now);
         BalanceConcerns { hot, stuck, unbalanced: self.unbalanced(cluster, handle, now).await }
     }
 }
@@ -175,7 +184,8 @@ impl Monitoring<'_> {
         request: BalanceRequest,
         channels: Channels<'_>,
     ) -> Result<Answer, BrokerError> {
-        let (cluster, shown) = (self.cluster(), |answer| Ok(Answer::Balancing(answer)));
+        let cluster = self.cluster();
+        let shown = |answer| Ok(Answer::Balancing(answer));
         let change = match request {
             BalanceRequest::Plan => {
                 cluster.meta_leader(Operation::Describe)?;

@@ -72,11 +72,14 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
     ] {
         findings.extend(rules(&survey));
     }
+
     findings.sort_by_key(|finding| (Reverse(finding.level), finding.kind));
     let mut loss_budget = loss_budget(&survey);
     if findings.iter().any(|finding| finding.level == Level::Unavailable) {
-        (loss_budget.before_unavailable, loss_budget.zones) = (None, None);
+        loss_budget.before_unavailable = None;
+        loss_budget.zones = None;
     }
+
     let health = Health {
         level: findings.first().map_or(Level::Healthy, |worst| worst.level),
         node: survey.node,
@@ -99,8 +102,10 @@ pub(super) fn blame_empty_directory(health: &mut Health, waits_for: Option<Strin
          that it waits for, and let all nodes reach each other.",
     );
     let mut found = draft::finding(FindingKind::NoMajority, Level::Unavailable, summary, risk, next);
-    (found.nodes, found.evidence) = (vec![health.node], waits_for.into_iter().collect());
-    (health.level, health.findings) = (found.level, vec![found]);
+    found.nodes = vec![health.node];
+    found.evidence = waits_for.into_iter().collect();
+    health.level = found.level;
+    health.findings = vec![found];
 }
 
 /// Replaces the findings of a node whose data directory is retired, because its catalogue is outdated.
@@ -108,7 +113,8 @@ pub(super) fn blame_retired_directory(health: &mut Health) {
     let mut found = directories::retired(health.node);
     found.level = Level::Unavailable;
     found.evidence.push("this node knows nothing about the cluster any more: ask another one".to_owned());
-    (health.level, health.findings) = (found.level, vec![found]);
+    health.level = found.level;
+    health.findings = vec![found];
 }
 
 /// A group is served while a majority of its voters runs. A record is acknowledged when a majority has it, so the
@@ -120,6 +126,7 @@ fn loss_budget(survey: &Survey<'_>) -> LossBudget {
         // `None` is less than every number.
         each.min().flatten()
     };
+
     // A data group refuses records unless a majority has space.
     let helps = |group: &GroupHealth, node| {
         let report = survey.reports.get(&node).filter(|report| tasks::stores_entries(report));
@@ -132,6 +139,7 @@ fn loss_budget(survey: &Survey<'_>) -> LossBudget {
     let copies =
         copies.map(|copies| losses::fewest_intact_copies(survey).map_or(copies, |few| few.min(copies)));
     let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+
     LossBudget {
         before_unavailable: before_unavailable.map(narrow),
         before_loss: copies.map(|copies| narrow(copies.saturating_sub(1))),

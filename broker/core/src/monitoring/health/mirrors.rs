@@ -25,7 +25,8 @@ pub(super) struct KnownMirrors {
 impl Monitoring<'_> {
     /// Asks for the state of all mirrors, and remembers it.
     pub(super) async fn survey_mirrors(self) -> KnownMirrors {
-        let (answer, now) = (self.ask_mirrors().await, self.context.effects().now());
+        let answer = self.ask_mirrors().await;
+        let now = self.context.effects().now();
         let mut known = self.shared.health.mirrors.lock();
         match answer {
             Some(all) => *known = KnownMirrors { all: Arc::new(all), failures: None },
@@ -44,6 +45,7 @@ impl Monitoring<'_> {
         if self.context.attached().ok()?.catalogue().mirrors().next().is_none() {
             return Some(Vec::new());
         }
+
         let request = typed::mirror_status(None, Vec::new(), false);
         let asked = self.forwarder().ask_at_once(self.context.node(), request);
         self.context.effects().timeout(STATUS_WITHIN, asked).await.ok()?.ok()

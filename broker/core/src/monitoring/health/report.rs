@@ -35,11 +35,16 @@ const RAFT_VOLUME_FREE_BYTES_MIN: u64 = 256 << 20;
 
 impl Monitoring<'_> {
     pub(super) fn report(self, handle: &NodeHandle) -> NodeReport {
-        let (node, connected, statuses) = (self.context.node(), handle.connected(), handle.group_status());
-        let (absences, hangs) = (handle.absences().into_iter(), handle.apply_hangs());
+        let node = self.context.node();
+        let connected = handle.connected();
+        let statuses = handle.group_status();
+        let absences = handle.absences().into_iter();
+        let hangs = handle.apply_hangs();
         let led: Vec<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
         let effects = self.context.effects();
-        let (time, uptime) = (effects.clock.wall(), effects.now().saturating_sub(self.shared.health.started));
+        let time = effects.clock.wall();
+        let uptime = effects.now().saturating_sub(self.shared.health.started);
+
         NodeReport {
             node,
             time,
@@ -70,8 +75,10 @@ impl Monitoring<'_> {
     }
 
     fn disk(self, handle: &NodeHandle) -> DiskReport {
-        let (metrics, is_full) = (self.context.metrics(), handle.is_disk_full(self.context.node()));
-        let (free, for_raft_log) = (metrics.free_bytes.get(), metrics.raft_log_free_bytes.get());
+        let metrics = self.context.metrics();
+        let is_full = handle.is_disk_full(self.context.node());
+        let free = metrics.free_bytes.get();
+        let for_raft_log = metrics.raft_log_free_bytes.get();
         let free = if for_raft_log < RAFT_VOLUME_FREE_BYTES_MIN { free.min(for_raft_log) } else { free };
         DiskReport {
             used_bytes: metrics.raft_log_bytes.get().saturating_add(metrics.segment_bytes.get()),
@@ -105,10 +112,12 @@ impl Monitoring<'_> {
             }
             Some(LimitUse { what: format!("{} on node {}", limit.what, self.context.node()), ..limit })
         };
+
         let mut all: Vec<_> = own.iter().filter_map(of_node).collect();
         if led.contains(&GroupId::META) {
             all.extend(of_catalogue(&handle.catalogue()));
         }
+
         let stored = led.iter().filter_map(|group| handle.readers().consumer_groups(*group));
         let stored: Vec<(u64, u64)> = stored.map(|groups| groups.read(consumer_use)).collect();
         let fullest = [
@@ -149,6 +158,7 @@ fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item =
             Some(limit("open transactions in one raft group", participant.parts().len(), PARTS_MAX)),
         ]
     };
+
     let mut fullest: [Option<LimitUse>; 3] = Default::default();
     for state in led.iter().filter_map(|group| handle.readers().transactions(*group)) {
         for (fullest, next) in fullest.iter_mut().zip(state.read(limits)) {
@@ -215,6 +225,7 @@ fn replica(
     };
     let halted = status.halted.clone().or_else(|| handle.retried_failure(status));
     let halted = halted.as_ref().map(ErrorText::of).or_else(|| hangs.as_ref().map(ErrorText::of));
+
     ReplicaReport {
         group: status.group,
         replica: status.replica,

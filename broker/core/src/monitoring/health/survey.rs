@@ -54,7 +54,11 @@ impl<'a> Survey<'a> {
         time: TimestampMs,
         reports: &'a BTreeMap<NodeId, NodeReport>,
     ) -> Self {
-        let (nodes, groups, held, queues, directories) = Default::default();
+        let nodes = Default::default();
+        let groups = Default::default();
+        let held = Default::default();
+        let queues = Default::default();
+        let directories = Default::default();
         let mut survey = Self {
             catalogue,
             node,
@@ -73,14 +77,17 @@ impl<'a> Survey<'a> {
             concerns: BalanceConcerns::default(),
             directories,
         };
+
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
         survey.nodes = members
             .map(|(node, member)| {
                 let member = member_node(node, member);
-                let (presence, report) = (survey.presence(node), reports.get(&node).cloned());
+                let presence = survey.presence(node);
+                let report = reports.get(&node).cloned();
                 NodeHealth { info: member.info, membership: member.state, presence, report }
             })
             .collect();
+
         let mut needed = catalogue.groups_in_use();
         needed.insert(GroupId::META);
         survey.groups = needed.into_iter().map(|group| survey.group_health(group)).collect();
@@ -147,6 +154,7 @@ impl<'a> Survey<'a> {
             let state = self.state_without_leader(group, &voters);
             return GroupHealth { group, state, leader: None, voters, in_sync: Vec::new() };
         };
+
         // The leader learns late that a follower has stopped.
         let runs = |node: &NodeId| self.replicas(group).any(|(at, one)| at == *node && one.halted.is_none());
         let in_sync: Vec<NodeId> = replica.in_sync.iter().copied().filter(runs).collect();
@@ -166,6 +174,7 @@ impl<'a> Survey<'a> {
             .map(|(_, replica)| (replica.term, replica.role == ReplicaRole::Leader))
             .max();
         let has_leader_reported = newest.is_some_and(|(_, leads)| leads);
+
         if self.has_no_replica(group) {
             GroupState::Lost
         } else if !has_leader_reported && silent > 0 && (silent + following) * 2 > voters.len() {
@@ -202,11 +211,13 @@ impl<'a> Survey<'a> {
             };
             let in_sync: Vec<NodeId> = found.voters.iter().copied().filter(counts).collect();
             let state = self.served_state(child, &found.voters, &in_sync);
+
             if found.state != GroupState::Lost
                 && in_sync.len() * 2 > found.voters.len()
                 && let Some(found) = self.groups.iter_mut().find(|found| found.group == child)
             {
-                (found.state, found.in_sync) = (state, in_sync);
+                found.state = state;
+                found.in_sync = in_sync;
             }
         }
     }
@@ -246,7 +257,8 @@ impl<'a> Survey<'a> {
 }
 
 fn promised_voters(catalogue: &Catalogue) -> BTreeMap<GroupId, usize> {
-    let (possible, mut promised) = (odd(catalogue.zone_layout().nodes()), BTreeMap::new());
+    let possible = odd(catalogue.zone_layout().nodes());
+    let mut promised = BTreeMap::new();
     for channel in catalogue.channels().filter(|channel| channel.is_live()) {
         let Replication::Fixed(copies) = catalogue.replication(channel) else { continue };
         for group in &channel.groups {

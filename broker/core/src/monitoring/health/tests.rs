@@ -47,13 +47,18 @@ impl World {
         for node in NODES {
             catalogue.apply(MetaCommand::RegisterNode(record(node, u128::from(node.get()) + 1)));
         }
-        let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+
+        let name = "orders".to_owned();
+        let uuid = ChannelUuid(1);
         let new = NewChannel { name, uuid, partitions: 3, replicas, segment_bytes: 1 << 20 };
         catalogue.apply(MetaCommand::create(vec![new]));
+
         let members: Vec<_> = catalogue.groups().map(|(group, one)| (group, one.genesis.clone())).collect();
         for (group, genesis) in &members {
-            let (group, voters) = (*group, genesis.iter().map(|(id, _)| *id).collect());
-            let (outgoing, learners) = (Vec::new(), Vec::new());
+            let group = *group;
+            let voters = genesis.iter().map(|(id, _)| *id).collect();
+            let outgoing = Vec::new();
+            let learners = Vec::new();
             catalogue.apply(MetaCommand::ReportMembers {
                 group,
                 index: RaftIndex(9),
@@ -62,12 +67,14 @@ impl World {
                 learners,
             });
         }
+
         let replica = |node, (group, genesis): &(GroupId, Vec<(ReplicaId, NodeId)>)| {
             let replica = genesis.iter().find(|(_, at)| *at == node)?.0;
             let leads = genesis[0].1 == node;
             let voters: Vec<NodeId> = genesis.iter().map(|(_, at)| *at).filter(|_| leads).collect();
             let role = if leads { ReplicaRole::Leader } else { ReplicaRole::Follower };
-            let (group, in_sync) = (*group, voters.clone());
+            let group = *group;
+            let in_sync = voters.clone();
             Some(ReplicaReport {
                 group,
                 replica,
@@ -81,6 +88,7 @@ impl World {
                 is_empty: false,
             })
         };
+
         let report = |node| NodeReport {
             node,
             time: NOW,
@@ -102,7 +110,8 @@ impl World {
             self.catalogue.apply(MetaCommand::AddZone { zone: zone.to_owned() });
         }
         for (node, zone) in NODES.into_iter().zip(zones) {
-            let (known, zone) = (self.catalogue.node(node).unwrap().clone(), zone.map(str::to_owned));
+            let known = self.catalogue.node(node).unwrap().clone();
+            let zone = zone.map(str::to_owned);
             self.catalogue.apply(MetaCommand::RegisterNode(NodeRecord { zone, ..known }));
         }
     }
@@ -112,7 +121,8 @@ impl World {
     }
 
     fn damage(&mut self, number: u64, start: u64, end: u64) {
-        let (log, ranges) = (self.log(), vec![DamagedRange { start: Offset(start), end: Offset(end) }]);
+        let log = self.log();
+        let ranges = vec![DamagedRange { start: Offset(start), end: Offset(end) }];
         self.node(number).damaged.push(DamagedLog { log, ranges });
     }
 
@@ -162,7 +172,8 @@ fn three_replicas_survive_one_failure_and_one_replica_survives_none() {
 #[test]
 fn a_channel_that_has_asked_for_more_replicas_is_under_replicated_before_any_is_placed() {
     let mut world = World::new(Some(1));
-    let (generation, change) = (world.log().generation, ChannelChange::Replicas { count: 3 });
+    let generation = world.log().generation;
+    let change = ChannelChange::Replicas { count: 3 };
     for group in world.catalogue.channel("orders").unwrap().groups.clone() {
         world.catalogue.apply(MetaCommand::ReportLogs {
             group,
@@ -170,6 +181,7 @@ fn a_channel_that_has_asked_for_more_replicas_is_under_replicated_before_any_is_
             closed: Vec::new(),
         });
     }
+
     world.catalogue.apply(MetaCommand::ChangeChannel { generation, change });
     assert_eq!(world.found(), [(FindingKind::UnderReplicated, Level::Degraded)]);
 }
@@ -227,6 +239,7 @@ fn the_node_that_has_all_lossy_links_is_named_and_so_are_its_small_buffers() {
     for number in [0, 1] {
         world.node(number).links[1].loss_ppm = 50_000;
     }
+
     assert_eq!(
         world.found(),
         [(FindingKind::BadLink, Level::Degraded), (FindingKind::SmallSocketBuffers, Level::Healthy)]
@@ -271,6 +284,7 @@ fn the_only_node_is_not_said_to_refuse_clients_while_its_apply_hangs() {
     world.catalogue = Catalogue::genesis(&[], &[NodeId(0)]);
     world.catalogue.apply(MetaCommand::RegisterNode(record(NodeId(0), 1)));
     world.reports.retain(|node, _| *node == NodeId(0));
+
     let (health, _) = world.judge();
     let summaries: Vec<_> = health.findings.iter().map(|finding| finding.summary.as_str()).collect();
     assert_eq!(
@@ -302,11 +316,13 @@ fn the_lost_disk_of_an_only_replica_is_a_loss_and_names_its_partitions() {
     let node = world.catalogue.group(group).unwrap().genesis[0].1;
     world.catalogue.apply(MetaCommand::JoinNode(record(node, 77)));
     world.node(node.get()).replicas.retain(|replica| replica.group != group);
+
     let (health, losses) = world.judge();
     assert_eq!((health.level, losses), (Level::DataLost, vec![format!("group {group}")]));
     assert_eq!(health.loss_budget, budget(None, None));
     assert!(health.has_unavailable());
     assert_eq!(health.findings[0].affected.to_string(), "orders (1)");
+
     // Regression: the step was a command to paste, which deleted the only copy of the intact partitions.
     let NextStep::Person { task } = &health.findings[1].next else { panic!("{health:?}") };
     assert!(
@@ -359,7 +375,8 @@ fn an_empty_replica_is_no_copy_of_damaged_records() {
     assert_eq!(world.found(), [(FindingKind::DamagedRange, Level::Degraded)]);
 
     for replica in &mut world.node(2).replicas {
-        (replica.role, replica.is_empty) = (ReplicaRole::Learner, true);
+        replica.role = ReplicaRole::Learner;
+        replica.is_empty = true;
     }
 
     let (health, losses) = world.judge();
@@ -372,7 +389,8 @@ fn an_empty_replica_is_no_copy_of_damaged_records() {
 #[test]
 fn a_read_that_the_disk_refuses_degrades_the_cluster_and_is_no_loss() {
     let mut world = World::new(None);
-    let (log, ranges) = (world.log(), vec![DamagedRange { start: Offset(3), end: Offset(9) }]);
+    let log = world.log();
+    let ranges = vec![DamagedRange { start: Offset(3), end: Offset(9) }];
     world.node(0).unreadable.push(DamagedLog { log, ranges });
     assert_eq!(world.found(), [(FindingKind::DamagedRange, Level::Degraded)]);
     let (health, losses) = world.judge();
@@ -391,6 +409,7 @@ fn a_missing_node_with_a_revoked_certificate_is_told_to_get_a_new_one() {
     world.catalogue.apply(MetaCommand::ChangeAccess(AccessChange::Revoke { id, revocation }));
     world.reports.retain(|node, _| *node == NodeId(0));
     world.node(0).connected.clear();
+
     let down = world.judge().0.findings.into_iter().filter(|found| found.kind == FindingKind::NodeDown);
     let names_it = |next| matches!(next, NextStep::Person { task } if task.contains("is revoked"));
     assert_eq!(down.map(|found| names_it(found.next)).collect::<Vec<_>>(), [false, true]);
@@ -413,6 +432,7 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
     fn either<T>(is_bad: bool, bad: T, good: T) -> T {
         if is_bad { bad } else { good }
     }
+
     let cases: [(FindingKind, Change); 9] = [
         (FindingKind::DiskFilling, |node, bad| node.disk.full_in_seconds = Some(either(bad, 2, 4) * 86_400)),
         (FindingKind::DiskFilling, |node, bad| node.disk.used_bytes = either(bad, 10, 8) << 40),
@@ -450,6 +470,7 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
             }];
         }),
     ];
+
     for (kind, change) in cases {
         let mut world = World::new(None);
         change(world.node(1), false);
@@ -480,6 +501,7 @@ fn a_transaction_is_a_finding_if_it_is_old_overdue_or_left_by_a_restore() {
             Survey { held: vec![open], ..Survey::new(&world.catalogue, NodeId(0), NOW, &world.reports) };
         findings::judge(survey, true).0.findings.pop()
     };
+
     for (owner, minutes, summary) in [
         (producer(60), 15, "transactions older than 15 minutes hold 1 partition back"),
         (producer(1), 2, "transactions beyond their timeout hold 1 partition back"),
@@ -494,6 +516,7 @@ fn a_transaction_is_a_finding_if_it_is_old_overdue_or_left_by_a_restore() {
         assert_eq!((found.kind, found.summary.as_str()), (FindingKind::TransactionOpen, summary));
         assert!(!matches!(found.next, NextStep::Run { .. }), "only a person may give records up");
     }
+
     let evidence = judge(producer(60), 20).unwrap().evidence;
     assert_eq!(evidence, ["`billing` has held the offsets 5..9 of orders/0 back for 20 minutes"]);
 }
@@ -521,6 +544,7 @@ fn what_a_tenant_causes_alone_leaves_the_cluster_healthy() {
             owner: Owner::Producer { id: None, timeout_ms: 3_600_000 },
             since: ago(age),
         }];
+
         // Regression: the clock of the node that judged was ahead, and the transaction counted as overdue.
         let survey =
             Survey { held, stamp: NOW, ..Survey::new(&world.catalogue, NodeId(0), ago(-60), &world.reports) };
@@ -536,6 +560,7 @@ fn removed_jobs_are_a_notice_for_a_day_and_no_name_of_a_group_gets_into_a_comman
     let change =
         ShareChange::Subscribe { channel: "orders".to_owned(), tenant: tidelog_state::command::Owner(1) };
     world.catalogue.apply(MetaCommand::ChangeShareGroup { name: "a;reboot".to_owned(), change });
+
     let queue = world.catalogue.share_groups().get("a;reboot").unwrap().channels["orders"].queue;
     let judge = |hours: i64| {
         let removed_at = Some(TimestampMs(NOW.get() - hours * 3_600_000));
@@ -543,6 +568,7 @@ fn removed_jobs_are_a_notice_for_a_day_and_no_name_of_a_group_gets_into_a_comman
         let survey = Survey::new(&world.catalogue, NodeId(0), NOW, &world.reports);
         findings::judge(Survey { queues: [(queue, totals)].into(), ..survey }, true).0
     };
+
     let health = judge(23);
     let summaries: Vec<_> = health.findings.iter().map(|found| found.summary.as_str()).collect();
     assert_eq!(
@@ -560,6 +586,7 @@ fn only_a_group_with_queues_holds_its_dead_letter_channel_and_a_full_disk_names_
     use tidelog_state::channels::settings::Setting;
     use tidelog_state::command::Owner as Tenant;
     use tidelog_state::queues::{DEAD_LETTERS, ShareChange};
+
     let mut world = World::new(None);
     world.node(0).disk.is_full = true;
     let finished = Setting::RetentionFinished;
@@ -569,6 +596,7 @@ fn only_a_group_with_queues_holds_its_dead_letter_channel_and_a_full_disk_names_
         set,
         reset: Vec::new(),
     });
+
     let change = |world: &mut World, group: &str, change| {
         world.catalogue.apply(MetaCommand::ChangeShareGroup { name: group.to_owned(), change });
     };
@@ -579,6 +607,7 @@ fn only_a_group_with_queues_holds_its_dead_letter_channel_and_a_full_disk_names_
     for (group, channel) in [("shop", "orders"), ("mail", "jobs")] {
         change(&mut world, group, ShareChange::Subscribe { channel: channel.to_owned(), tenant: Tenant(1) });
     }
+
     let changes = [(DEAD_LETTERS.to_owned(), Some("orders".to_owned()))].into();
     change(&mut world, "mail", ShareChange::Configure { changes, only_new: false });
     assert!(!is_named(&world));
@@ -637,6 +666,7 @@ fn a_zone_may_be_lost_only_if_the_voters_in_sync_allow_it() {
         harm(&mut world);
         world.judge().0.loss_budget.zones
     };
+
     assert_eq!(zones_after(None, |_| {}), Some(1));
     assert_eq!(zones_after(Some(1), |_| {}), Some(0), "one replica");
     assert_eq!(zones_after(None, |world| world.node(0).replicas[1].in_sync.truncate(2)), Some(0), "behind");
@@ -661,13 +691,15 @@ fn two_voters_in_one_zone_and_a_node_without_a_zone_are_findings() {
 #[test]
 fn the_notice_of_a_drained_node_names_unused_groups_too() {
     let mut world = World::new(None);
-    let (group, node) = (world.catalogue.next_group(), NodeId(2));
+    let group = world.catalogue.next_group();
+    let node = NodeId(2);
     world.catalogue.apply(MetaCommand::CreateGroup {
         group,
         replication: Replication::Fixed(1),
         nodes: vec![node],
     });
     world.catalogue.apply(MetaCommand::ChangeBalance(BalanceChange::KeepLeadersOff { node, off: true }));
+
     let leader = world.node(0).replicas[0].clone();
     world.node(2).replicas.push(ReplicaReport { group, voters: vec![node], in_sync: vec![node], ..leader });
     let notice =
@@ -681,6 +713,7 @@ fn a_mirror_that_is_behind_or_silent_is_degraded_unless_an_operator_has_asked_fo
         Affected, CopyState, MirrorConcern, MirrorConcernKind, MirrorLag, MirrorSpec, MirrorState,
         MirrorStatus,
     };
+
     let world = World::new(None);
     let levels = |all: Vec<MirrorStatus>, silent: Option<u64>| {
         let failures = silent.map(|seconds| (Duration::ZERO, Duration::from_secs(seconds)));
@@ -688,6 +721,7 @@ fn a_mirror_that_is_behind_or_silent_is_degraded_unless_an_operator_has_asked_fo
         let survey = Survey { mirrors, ..Survey::new(&world.catalogue, NodeId(0), NOW, &world.reports) };
         findings::judge(survey, true).0.findings.iter().map(|found| found.level).collect::<Vec<_>>()
     };
+
     let concern = MirrorConcern {
         kind: MirrorConcernKind::Behind,
         affected: Affected::default(),
@@ -706,6 +740,7 @@ fn a_mirror_that_is_behind_or_silent_is_degraded_unless_an_operator_has_asked_fo
         concerns: vec![concern.clone()],
         problems: Vec::new(),
     };
+
     assert_eq!(levels(vec![behind(MirrorState::Paused, CopyState::Paused)], None), [Level::Healthy]);
     assert_eq!(levels(vec![behind(MirrorState::Following, CopyState::CatchingUp)], None), [Level::Healthy]);
     assert_eq!(levels(vec![behind(MirrorState::Following, CopyState::Unknown)], Some(1)), [Level::Degraded]);

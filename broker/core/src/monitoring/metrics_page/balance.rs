@@ -14,6 +14,7 @@ pub(super) fn publish(page: &mut Registry, handle: &NodeHandle) {
     let catalogue = handle.catalogue();
     let help = "1 while an operator has paused balancing.";
     register(page, "tidelog_balance_paused", help, Samples::gauge(Some(catalogue.balance().paused.into())));
+
     let changing = catalogue.groups().filter(|(group, known)| {
         (!is_settled(known) || catalogue.is_splitting(*group)) && !catalogue.is_group_lost(*group)
     });
@@ -28,9 +29,11 @@ pub(super) fn publish(page: &mut Registry, handle: &NodeHandle) {
         )
     };
     let help = "Partitions that each `node` leads.";
+
     register(page, "tidelog_load_led_partitions", help, each(|load| Some(load.partitions_led.into())));
     let help = "Partitions of which each `node` has a replica.";
     register(page, "tidelog_load_stored_partitions", help, each(|load| Some(load.partitions_stored.into())));
+
     let help = "Rate of the partitions that each `node` leads.";
     register(page, "tidelog_load_led_bytes_per_second", help, each(|load| load.led_bytes_per_second));
     let help = "Rate at which the replicas of each `node` write.";

@@ -39,6 +39,7 @@ pub(super) fn publish(page: &mut Registry, mirrors: &[MirrorStatus]) {
         let samples = copying.filter_map(|mirror| Some((vec![label("mirror", &mirror.name)], read(mirror)?)));
         register(page, name, help, Samples::gauges(samples));
     }
+
     let channels = mirrors.iter().flat_map(|mirror| {
         CopyState::ALL.map(|state| {
             let count = mirror.channels.iter().filter(|channel| channel.lag.state == state).count();

@@ -96,6 +96,7 @@ pub(super) fn channels(
         let sum = bytes.entry(size.generation).or_default();
         *sum = sum.saturating_add(size.bytes);
     }
+
     let here =
         |channel: &Channel| sizes.first().map(|_| bytes.get(&channel.generation).copied().unwrap_or(0));
     let help = "Size of the segments on this node in bytes, by `channel`.";
@@ -112,6 +113,7 @@ pub(super) fn channels(
         };
         channels.gauges(count, u64::saturating_add)
     };
+
     let help = "Partitions of the cluster that are not served, by `channel`.";
     register(page, "tidelog_channel_offline_partitions", help, partitions(GroupState::is_unavailable));
     let help = "Partitions of the cluster that are served, but whose records some voter lacks, by `channel`.";
@@ -128,20 +130,25 @@ pub(super) fn consumer_groups(page: &mut Registry, names_max: usize, own: Option
         named.sort_by_key(|lag| Reverse((lag.seconds, lag.records)));
         folded.extend(named.split_off(names_max));
     }
+
     let groups = Divided::<GroupLag> { label: "consumer_group", name: |lag| &lag.name, named, folded };
     let help = "Consumer groups of this node whose metrics are combined as `(other)`, because of `metrics.names_max`.";
     let folded = lags.map(|_| wide(groups.folded.len()));
     register(page, "tidelog_consumer_groups_folded", help, Samples::gauge(folded));
+
     let unknown =
         lags.map(|lags| wide(lags.iter().filter(|lag| lag.records.and(lag.seconds).is_none()).count()));
     let help = "Consumer groups of this node whose lag is unknown, in records or in seconds.";
     register(page, "tidelog_consumer_groups_lag_unknown", help, Samples::gauge(unknown));
+
     let help = "Unread records, by `consumer_group`. Missing while it is unknown.";
     let records = groups.gauges(|lag| lag.records, u64::saturating_add);
     register(page, "tidelog_consumer_group_lag_records", help, records);
+
     let help =
         "Time since the oldest unread record was appended, by `consumer_group`. Missing while it is unknown.";
     register(page, "tidelog_consumer_group_lag_seconds", help, groups.gauges(|lag| lag.seconds, u64::max));
+
     let help =
         "1 if the `consumer_group` has committed an offset. Otherwise its lag counts from the log start.";
     let has_commits = |lag: &GroupLag| Some(u64::from(!own?.without_commits.contains(&lag.name)));

@@ -29,7 +29,8 @@ pub(super) fn read() -> Option<Process> {
     // First, because `process` is an open file itself.
     let open_files = open_files();
     let process = procfs::process::Process::myself().ok()?;
-    let (stat, booted) = (process.stat().ok()?, KernelStats::current().ok()?.btime);
+    let stat = process.stat().ok()?;
+    let booted = KernelStats::current().ok()?.btime;
     let time = |ticks: u64| Duration::from_millis(ticks.saturating_mul(1_000) / procfs::ticks_per_second());
     Some(Process {
         cpu: time(stat.utime.saturating_add(stat.stime)),

@@ -87,6 +87,7 @@ pub(super) fn publish(
             .iter()
             .map(move |(channel, subscription)| (subscription.queue, group, channel.as_str()))
     });
+
     let mut all: Vec<_> = subscriptions.collect();
     all.sort_unstable_by_key(|(queue, ..)| *queue);
     let (named, folded) = all.split_at(names_max.min(all.len()));
@@ -107,6 +108,7 @@ pub(super) fn publish(
             (labels, parts.iter().map(|totals| count(totals)).fold(0, u64::saturating_add))
         })
     });
+
     let help = "Unfinished records, by `state`: `ready`, `locked`, `waiting`, `delayed` or `dead`.";
     register(page, "tidelog_queue_records", help, Samples::gauges(records));
     for (name, help, read, fold) in GAUGES {
@@ -116,6 +118,7 @@ pub(super) fn publish(
         });
         register(page, name, help, Samples::gauges(samples));
     }
+
     let is_unknown = |totals: &&QueueTotals| totals.oldest_seconds.and(totals.stalled_seconds).is_none();
     let unknown = queues.map(|queues| wide(queues.values().filter(is_unknown).count()));
     let help = "Subscriptions with queues on this node whose age or stall is unknown.";

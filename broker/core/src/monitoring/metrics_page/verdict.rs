@@ -15,9 +15,11 @@ pub(super) fn publish(page: &mut Registry, health: Option<&Health>) {
     let level = health.and_then(|health| Level::ALL.iter().position(|level| *level == health.level));
     let help = "The verdict: 0 healthy, 1 degraded, 2 unavailable, 3 data lost. Missing while it is unknown.";
     register(page, "tidelog_health_level", help, Samples::gauge(level.map(wide)));
+
     let each = |samples: fn(&Health) -> Vec<Sample>| Samples::gauges(health.into_iter().flat_map(samples));
     let help = "Findings of the verdict, by `kind` and `level`.";
     register(page, "tidelog_health_findings", help, each(findings));
+
     let help = "Nodes that may fail `before` something is `unavailable`, or before a `loss`. Missing if unknown or too late.";
     register(page, "tidelog_health_loss_budget_nodes", help, each(loss_budget));
     let help = "Whole zones that may be lost. Missing without zones, or if something is unavailable.";
@@ -25,6 +27,7 @@ pub(super) fn publish(page: &mut Registry, health: Option<&Health>) {
         health.loss_budget.zones.map(|zones| (Vec::new(), zones.into())).into_iter().collect()
     };
     register(page, "tidelog_health_loss_budget_zones", help, each(zones));
+
     let help = "1 for the `state` of each `node`: `up`, `cut_off`, `silent` or `down`.";
     register(page, "tidelog_health_node_presence", help, each(presences));
 }

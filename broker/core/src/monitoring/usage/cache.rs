@@ -42,6 +42,7 @@ impl<T> Cache<T> {
         if let Some((_, value)) = kept.as_ref().filter(|(until, value)| asked < *until && is_valid(value)) {
             return Arc::clone(value);
         }
+
         let (value, items) = compute.await;
         let items = u32::try_from(items.saturating_sub(ITEMS_FREE)).unwrap_or(u32::MAX);
         let until = effects.after(KEPT_PER_ITEM.saturating_mul(items).min(KEPT_MAX));
@@ -57,7 +58,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_callers_share_a_result_and_only_a_large_one_is_kept() {
-        let (effects, cache) = (&Effects::paused(), &Cache::default());
+        let effects = &Effects::paused();
+        let cache = &Cache::default();
         let ask = async |value: u32, items, is_valid| {
             let compute = async {
                 effects.sleep(Duration::from_millis(10)).await;
@@ -65,6 +67,7 @@ mod tests {
             };
             *cache.get(effects, |_| is_valid, compute).await
         };
+
         assert_eq!(join_all([1, 2, 3].map(|value| ask(value, 1, true))).await, [1, 1, 1]);
         assert_eq!(ask(4, 1_000_000, true).await, 4);
         assert_eq!(ask(5, 1_000_000, true).await, 4);

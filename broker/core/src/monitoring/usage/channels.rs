@@ -58,11 +58,14 @@ impl Monitoring<'_> {
 
     /// The sizes of this node's replicas, by generation.
     pub(crate) async fn replica_sizes(self, handle: &NodeHandle) -> Arc<OfChannels<ReplicaSize>> {
-        let (sizes, effects, catalogue) =
-            (&self.shared.usage.channels, self.context.effects(), handle.catalogue());
+        let sizes = &self.shared.usage.channels;
+        let effects = self.context.effects();
+        let catalogue = handle.catalogue();
         let measured = async {
             let mut segments = Arc::clone(&sizes.segments).lock_owned().await;
-            let (node, of, led) = (handle.clone(), Arc::clone(&catalogue), self.served_groups(handle));
+            let node = handle.clone();
+            let of = Arc::clone(&catalogue);
+            let led = self.served_groups(handle);
             let found = effects.blocking(async move { measure(&node, &of, &led, &mut segments) }).await;
             ((Arc::clone(&catalogue), found.unwrap_or_default()), partitions(&catalogue))
         };
@@ -72,7 +75,8 @@ impl Monitoring<'_> {
     /// The raft groups of which this node has every acknowledged record, because it leads them. A node that is
     /// cut off may not know that another one has taken over.
     pub(super) fn served_groups(self, handle: &NodeHandle) -> BTreeSet<GroupId> {
-        let (statuses, is_current) = (handle.group_status(), !self.context.is_cut_off());
+        let statuses = handle.group_status();
+        let is_current = !self.context.is_cut_off();
         let led =
             statuses.iter().filter(|status| status.serves && status.leader == Some(self.context.node()));
         led.filter(|_| is_current).map(|status| status.group).collect()
@@ -90,18 +94,22 @@ fn measure(
     led: &BTreeSet<GroupId>,
     segments: &mut BTreeMap<LogId, OldSegments>,
 ) -> Vec<ReplicaSize> {
-    let (mut sizes, mut open) = (Counted::new(), 0);
+    let mut sizes = Counted::new();
+    let mut open = 0;
     for (log, group) in catalogue.channels().flat_map(Channel::logs) {
         let Some((reader, marks)) = node.readers().reader_with_marks(log) else { continue };
-        let (generation, leads) = (log.generation, led.contains(&group));
+        let generation = log.generation;
+        let leads = led.contains(&group);
         let empty = ReplicaSize { generation, group, leads, ..ReplicaSize::default() };
         let size = sizes.entry((generation, group)).or_insert(empty);
         let bytes = segments.entry(log).or_default().bytes_below(&reader, Offset(u64::MAX));
         let records = reader.end().get().saturating_sub(marks.log_start(&reader).get());
-        (size.bytes, size.records) = (size.bytes.saturating_add(bytes), size.records.saturating_add(records));
+        size.bytes = size.bytes.saturating_add(bytes);
+        size.records = size.records.saturating_add(records);
         size.partitions += 1;
         open += 1;
     }
+
     if segments.len() > open {
         segments.retain(|log, _| node.reader(*log).is_some());
     }
@@ -112,12 +120,14 @@ fn merge(
     catalogue: &Catalogue,
     parts: impl Iterator<Item = (Vec<ReplicaSize>, Vec<(Generation, Traffic)>)>,
 ) -> Vec<ChannelUsage> {
-    let (mut counted, mut all_rates) = (Counted::new(), BTreeMap::<Generation, Traffic>::new());
+    let mut counted = Counted::new();
+    let mut all_rates = BTreeMap::<Generation, Traffic>::new();
     let rank = |size: &ReplicaSize| (size.partitions, size.leads, size.records);
     let mut listed = BTreeMap::<_, u64>::new();
     for (log, group) in catalogue.channels().flat_map(Channel::logs) {
         *listed.entry((log.generation, group)).or_default() += 1;
     }
+
     // Around a split, nodes count the same logs for different groups.
     let fits = |size: &ReplicaSize| {
         listed.get(&(size.generation, size.group)).is_some_and(|logs| u64::from(size.partitions) <= *logs)
@@ -132,6 +142,7 @@ fn merge(
             *sum = sum.combined(rate, u64::saturating_add);
         }
     }
+
     let usage = |channel: &Channel| {
         let generation = channel.generation;
         let sizes = || {
@@ -141,6 +152,7 @@ fn merge(
         let is_complete = sum(|size| size.partitions.into()) >= u64::from(channel.partitions());
         let is_served = is_complete && sizes().all(|size| size.leads);
         let rate = is_served.then(|| all_rates.get(&generation).copied().unwrap_or_default());
+
         ChannelUsage {
             name: channel.name.clone(),
             bytes: is_complete.then(|| sum(|size| size.bytes)),
@@ -151,6 +163,7 @@ fn merge(
             bytes_out_per_second: rate.map(|rate| rate.bytes_out),
         }
     };
+
     let mut channels: Vec<_> = catalogue.channels().filter(|channel| channel.is_live()).map(usage).collect();
     channels.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     channels
@@ -167,9 +180,12 @@ mod tests {
     #[test]
     fn one_replica_of_each_partition_counts_and_a_missing_one_makes_the_size_unknown() {
         let mut catalogue = Catalogue::genesis(&[GroupId(1), GroupId(2)], &[NodeId(0)]);
-        let (name, uuid, generation) = ("orders".to_owned(), ChannelUuid(1), Generation(1));
+        let name = "orders".to_owned();
+        let uuid = ChannelUuid(1);
+        let generation = Generation(1);
         let new = NewChannel { name, uuid, partitions: 2, replicas: None, segment_bytes: 1 << 20 };
         catalogue.apply(MetaCommand::create(vec![new]));
+
         let node = |group, leads, records| {
             let size =
                 ReplicaSize { generation, group: GroupId(group), leads, partitions: 1, bytes: 0, records };
@@ -179,12 +195,14 @@ mod tests {
             let usage = merge(&catalogue, parts.into_iter()).remove(0);
             (usage.records, usage.records_in_per_second)
         };
+
         assert_eq!(
             merged(vec![node(1, true, 10), node(1, false, 11), node(2, true, 5)]),
             (Some(15), Some(3))
         );
         assert_eq!(merged(vec![node(1, false, 11), node(1, false, 9), node(2, true, 5)]), (Some(16), None));
         assert_eq!(merged(vec![node(1, true, 10), node(1, false, 10)]), (None, None));
+
         let (mut before_split, rates) = node(1, false, 15);
         before_split[0].partitions = 2;
         assert_eq!(merged(vec![(before_split, rates), node(1, true, 10), node(2, true, 5)]).0, Some(15));

@@ -17,10 +17,12 @@ use crate::monitoring::Monitoring;
 impl Monitoring<'_> {
     /// Collects the connections from all nodes.
     pub(super) async fn connections(self, filter: ConnectionFilter) -> Result<ConnectionList, BrokerError> {
-        let (catalogue, only) = (self.context.open()?.catalogue(), filter.node);
+        let catalogue = self.context.open()?.catalogue();
+        let only = filter.node;
         if let Some(node) = only.filter(|node| !members(&catalogue).any(|member| member == *node)) {
             return Err(invalid_request!("node {node} is no member of the cluster: see `tidelog status`"));
         }
+
         let parts = self.forwarder().ask_all(typed::node_connections(filter), ANSWER_WITHIN).await;
         let mut all = merged(&catalogue, parts);
         all.unanswered.retain(|node| only.is_none_or(|only| only == *node));
@@ -32,7 +34,8 @@ impl Monitoring<'_> {
         self,
         mut filter: ConnectionFilter,
     ) -> Result<ConnectionList, BrokerError> {
-        let (node, open) = (self.context.node(), self.context.open_connections());
+        let node = self.context.node();
+        let open = self.context.open_connections();
         filter.text = filter.text.map(|text| text.to_lowercase());
         // There may be 100,000 connections, which is too much work for a network thread.
         let listing = async move {

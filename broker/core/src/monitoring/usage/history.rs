@@ -57,13 +57,17 @@ impl History {
             records_out: counts.fetch_records.get(),
             bytes_out: counts.fetch_bytes.get(),
         };
-        let (appends, syncs) = (counts.append_latency.buckets(), metrics.raft_log_sync_time.buckets());
+
+        let appends = counts.append_latency.buckets();
+        let syncs = metrics.raft_log_sync_time.buckets();
         let now = Reading { at: effects.now(), traffic, appends, syncs };
         let (last, samples) = &mut *self.own.lock();
         let before = std::mem::replace(last, now);
         let rate = per_second(traffic, before.traffic, now.at.saturating_sub(before.at));
-        let (appends, syncs) = (appends.since(&before.appends), syncs.since(&before.syncs));
+        let appends = appends.since(&before.appends);
+        let syncs = syncs.since(&before.syncs);
         let time = TimestampMs(rounded(effects.clock.wall().get()));
+
         // The clock may have been set back.
         samples.retain(|sample| (1..HOUR_MS).contains(&time.get().saturating_sub(sample.time.get())));
         samples.push_back(Sample {
@@ -107,7 +111,8 @@ const fn rounded(ms: i64) -> i64 {
 
 /// Merges the samples of nodes, each with the time of its clock when this node's showed `now`.
 fn merge(now: TimestampMs, parts: &[(Vec<Sample>, TimestampMs)]) -> Vec<Sample> {
-    let (mut merged, mut complete_to) = (BTreeMap::<TimestampMs, Sample>::new(), TimestampMs(i64::MAX));
+    let mut merged = BTreeMap::<TimestampMs, Sample>::new();
+    let mut complete_to = TimestampMs(i64::MAX);
     for (samples, clock) in parts {
         let skew = rounded(now.get().saturating_sub(clock.get()));
         let here = |sample: &Sample| TimestampMs(sample.time.get().saturating_add(skew));

@@ -92,6 +92,7 @@ impl Monitoring<'_> {
             let own = Vec::from_iter(positions.iter().copied().filter(|at| at.log.generation == generation));
             reading.extend((!own.is_empty()).then(|| (lag.clone(), own)));
         }
+
         let complete = is_complete(handle, &all.stored_by);
         GroupLags { groups: self.lags(handle, reading).await.0, complete }
     }
@@ -123,6 +124,7 @@ impl Monitoring<'_> {
         });
         let mut listed = listed.await.unwrap_or_default();
         let trends = self.shared.usage.lags.trends.lock();
+
         for (lag, _) in &mut listed.groups {
             lag.trend = trends.get(&lag.name).into_iter().flatten().copied().collect();
         }
@@ -154,6 +156,7 @@ impl Monitoring<'_> {
             let what = format!("the coordinator of consumer group `{name}`");
             return if has_answered { Ok(None) } else { Err(BrokerError::NotReady { what }) };
         };
+
         let unread = self.unread(handle, positions.clone()).await;
         let partitions = positions.iter().filter_map(|position| {
             let behind = unread.get(position);
@@ -166,6 +169,7 @@ impl Monitoring<'_> {
                 seconds: behind.and_then(|behind| behind.seconds),
             })
         });
+
         let mut partitions: Vec<_> = partitions.collect();
         partitions.sort_unstable_by(|one, other| {
             (&one.channel, one.partition).cmp(&(&other.channel, other.partition))
@@ -196,6 +200,7 @@ impl Monitoring<'_> {
             all.stored_by.extend(list.stored_by);
             all.groups.extend(list.groups);
         }
+
         // During a change of the leader, two nodes may list a consumer group.
         all.groups.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         all.groups.dedup_by(|(one, _), (other, _)| one.name == other.name);
@@ -227,7 +232,8 @@ fn is_complete(handle: &NodeHandle, stored_by: &[GroupId]) -> bool {
 
 /// One unknown partition makes the whole unknown.
 fn summed(lag: GroupLag, positions: &[ReadPosition], unread: &BTreeMap<ReadPosition, Unread>) -> GroupLag {
-    let (mut records, mut seconds) = (Some(0_u64), Some(0));
+    let mut records = Some(0_u64);
+    let mut seconds = Some(0);
     for behind in positions.iter().map(|position| unread.get(position)) {
         records = records.zip(behind).map(|(sum, behind)| sum.saturating_add(behind.records));
         seconds = seconds.zip(behind.and_then(|behind| behind.seconds)).map(|(most, own)| own.max(most));
@@ -260,6 +266,7 @@ pub(super) fn visible(all: &GroupLags, may_see: impl Fn(&str) -> bool) -> GroupL
     if groups.iter().map(bytes_of).sum::<usize>() > LIST_BYTES_MAX {
         groups.iter_mut().for_each(|lag| lag.trend.clear());
     }
+
     let mut bytes = 0;
     groups.retain(|lag| {
         bytes += bytes_of(lag);
@@ -302,6 +309,7 @@ mod tests {
         let groups = (0..4).map(|number| (named(number, 1), vec![at(0); 50_000])).collect();
         let page = first_page(CoordinatedGroups { groups, ..CoordinatedGroups::default() });
         assert_eq!((page.groups.len(), page.next.as_deref()), (2, Some("2")));
+
         let shown = |count, name_bytes| {
             let groups = (0..count).map(|number| named(number, name_bytes)).collect();
             let shown = visible(&GroupLags { groups, complete: true }, |_| true);

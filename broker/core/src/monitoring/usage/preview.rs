@@ -38,11 +38,13 @@ impl Monitoring<'_> {
         if !self.context.catch_up_catalogue().await {
             return Err(not_ready!("the catalogue of this node"));
         }
+
         let catalogue = self.context.open()?.catalogue();
         let all = affected(&catalogue, &change)?;
         if all.is_empty() {
             return Ok(ChangePreview::default());
         }
+
         let parts = self.shared.own().forwarder().ask_all(typed::node_preview(change), PART_WITHIN).await;
         let mut logs = BTreeMap::new();
         for (log, losses) in parts.into_iter().flat_map(|(_, part)| part) {
@@ -50,6 +52,7 @@ impl Monitoring<'_> {
             let known: &mut Losses = logs.entry(log).or_insert(losses);
             *known = std::cmp::max_by_key(*known, losses, severity);
         }
+
         let mut channels: Vec<_> = all.into_iter().map(|one| summed(one, &logs)).collect();
         channels.retain(ChannelPreview::is_at_risk);
         let at_risk = channels.len();
@@ -69,6 +72,7 @@ impl Monitoring<'_> {
         let effects = self.context.effects();
         let deadline = effects.after(READ_WITHIN);
         self.context.catch_up_catalogue().await;
+
         let catalogue = handle.catalogue();
         let led = self.served_groups(handle);
         let mut logs = Vec::new();
@@ -76,6 +80,7 @@ impl Monitoring<'_> {
             let here = channel.logs().filter(|(_, group)| led.contains(group));
             logs.extend(here.map(|(log, group)| (log, group, limits)));
         }
+
         let busy = || not_ready!("the losses of a change");
         let turn = self.context.turn(self.records().time_lookups(), deadline).await.ok_or_else(busy)?;
         let node = handle.clone();
@@ -85,12 +90,14 @@ impl Monitoring<'_> {
             drop(turn);
             cuts
         });
+
         // A slow archive must not use up the time of the logs that do not need it.
         let cuts = cutting.await.map_err(|_| busy())?;
         let (local, archived): (Vec<_>, Vec<_>) =
             cuts.into_iter().partition(|cut| cut.start >= cut.local_start);
         let mut waiting = local.into_iter().chain(archived).peekable();
         let mut all = Vec::new();
+
         while waiting.peek().is_some() {
             let mut some = Vec::new();
             for cut in waiting.by_ref().take(LOGS_AT_ONCE) {
@@ -107,7 +114,9 @@ fn cut(node: &NodeHandle, log: LogId, group: GroupId, limits: StricterLimits) ->
     let reader = node.reader(log)?;
     let start = node.log_start(log)?;
     let (first_kept, in_archive) = limits.first_kept(node, &reader).ok()?;
-    let (first_kept, local_start, end) = (first_kept.max(start), reader.start(), reader.end());
+    let first_kept = first_kept.max(start);
+    let local_start = reader.start();
+    let end = reader.end();
     let in_archive = in_archive.filter(|_| first_kept < local_start);
     Some(Cut { log, group, reader, limits, in_archive, start, first_kept, local_start, end })
 }

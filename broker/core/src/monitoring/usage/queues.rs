@@ -92,13 +92,15 @@ impl Measured {
     }
 
     fn stalled_seconds(&self, now: TimestampMs) -> Option<u64> {
-        let (info, idle) = (&self.state.info, self.idle_seconds(now));
+        let info = &self.state.info;
+        let idle = self.idle_seconds(now);
         let ready = match info.ready.saturating_sub(self.state.held_back) {
             0 => Some(0),
             _ if idle < BUSY_SECONDS => Some(idle),
             _ => self.first_ready,
         };
         let due = info.due.map_or(0, |due| seconds_between(due, now));
+
         // A delivery time may be older than its record.
         let at_most = self.oldest.map_or(idle, |oldest| oldest.min(idle));
         longer_stall(ready.map(|ready| ready.min(at_most)), Some(due.min(at_most)))
@@ -106,8 +108,8 @@ impl Measured {
 
     /// The sums of this queue alone. [`StuckCause::NoWorker`] is only a suspicion here.
     fn totals(&self, now: TimestampMs) -> QueueTotals {
-        let (QueueState { info, cause, locks_max, .. }, stalled_seconds) =
-            (&self.state, self.stalled_seconds(now));
+        let QueueState { info, cause, locks_max, .. } = &self.state;
+        let stalled_seconds = self.stalled_seconds(now);
         let stall = match (stalled_seconds >= Some(STALLED_SECONDS_MAX), info.locked) {
             (true, 0) => {
                 Some((StuckCause::NoWorker, "records are deliverable, and no worker takes them".to_owned()))
@@ -119,6 +121,7 @@ impl Measured {
             )),
             (_, _) => None,
         };
+
         let explains_stall = matches!(cause, Some(StuckCause::Full | StuckCause::Unreadable));
         let stuck = cause.zip(info.trouble.clone()).into_iter().chain(stall.filter(|_| !explains_stall));
         QueueTotals {
@@ -168,11 +171,13 @@ fn add(all: &mut NodeQueues, queue: QueueId, part: QueueTotals) {
     ] {
         *sum = sum.saturating_add(part);
     }
+
     sum.oldest_seconds = sum.oldest_seconds.zip(part.oldest_seconds).map(|(one, other)| one.max(other));
     sum.removed_at = sum.removed_at.max(part.removed_at);
     sum.unclaimed = sum.unclaimed.into_iter().chain(part.unclaimed).min();
     sum.idle_seconds = sum.idle_seconds.min(part.idle_seconds);
     sum.stalled_seconds = longer_stall(sum.stalled_seconds, part.stalled_seconds);
+
     for stuck in part.stuck {
         match sum.stuck.iter_mut().find(|known| known.cause == stuck.cause) {
             Some(known) => known.partitions.extend(stuck.partitions),
@@ -200,7 +205,8 @@ pub(crate) fn merged(answers: impl Iterator<Item = Vec<(QueueId, QueueTotals)>>)
 
 /// The result for a subscription whose channel has so many `partitions`.
 fn judged(mut totals: QueueTotals, partitions: u64) -> (Option<QueueTotals>, Vec<StuckQueues>) {
-    let (mut stuck, is_whole) = (std::mem::take(&mut totals.stuck), totals.partitions == partitions);
+    let mut stuck = std::mem::take(&mut totals.stuck);
+    let is_whole = totals.partitions == partitions;
     let has_no_worker = is_whole && totals.locked == 0 && totals.idle_seconds >= STALLED_SECONDS_MAX;
     stuck.retain(|stuck| stuck.cause != StuckCause::NoWorker || has_no_worker);
     stuck.sort_unstable_by_key(|stuck| stuck.cause);
@@ -211,10 +217,12 @@ impl Monitoring<'_> {
     /// The queues of all subscriptions, by group and channel.
     pub(super) async fn queue_usage(self, handle: &NodeHandle) -> Arc<Vec<SubscriptionUsage>> {
         let measure = async {
-            let (catalogue, mut list) = (handle.catalogue(), Vec::new());
+            let catalogue = handle.catalogue();
+            let mut list = Vec::new();
             if catalogue.share_groups().subscriptions() == 0 {
                 return (list, 0);
             }
+
             let answers = self.forwarder().ask_all(typed::node_queues(true), ANSWER_WITHIN).await;
             let mut all = merged(answers.into_iter().map(|(_, answer)| answer));
             for (group, found) in catalogue.share_groups().iter() {
@@ -230,6 +238,7 @@ impl Monitoring<'_> {
                     });
                 }
             }
+
             let items = list.len();
             (list, items)
         };
@@ -239,18 +248,24 @@ impl Monitoring<'_> {
     /// The sums of the queues that this node leads. Without `with_ages` it reads nothing, and has only the queues that are
     /// stuck, or have dead letters, lost or unclaimed records. `None` if the node stops.
     pub(crate) async fn own_queues(self, handle: &NodeHandle, with_ages: bool) -> Arc<Option<NodeQueues>> {
-        let (effects, measures) = (self.context.effects(), &self.shared.usage.queues);
+        let effects = self.context.effects();
+        let measures = &self.shared.usage.queues;
         let measure = async {
-            let (shared, node, mut all) = (Arc::clone(self.shared), handle.clone(), NodeQueues::new());
+            let shared = Arc::clone(self.shared);
+            let node = handle.clone();
+            let mut all = NodeQueues::new();
             if handle.catalogue().share_groups().subscriptions() == 0 {
                 measures.bounds.lock().clear();
                 return (Some(all), 0);
             }
+
             // There may be 100,000 queues, which is too much work for a network thread.
             let Ok(mut queues) = effects.blocking(async move { shared.own().led_queues(&node) }).await else {
                 return (None, 0);
             };
-            let (now, items) = (handle.append_time(), queues.len());
+            let now = handle.append_time();
+            let items = queues.len();
+
             match with_ages {
                 true => Box::pin(self.add_ages(handle, &mut queues, now)).await,
                 false => queues.retain(|Measured { state: QueueState { info, cause, .. }, .. }| {
@@ -261,6 +276,7 @@ impl Monitoring<'_> {
                         || info.unclaimed.is_some()
                 }),
             }
+
             queues.iter().for_each(|queue| add(&mut all, queue.key.queue, queue.totals(now)));
             (Some(all), items)
         };
@@ -276,7 +292,9 @@ impl Monitoring<'_> {
     }
 
     fn led_queues(self, handle: &NodeHandle) -> Vec<Measured> {
-        let (catalogue, led, mut all) = (handle.catalogue(), self.served_groups(handle), Vec::new());
+        let catalogue = handle.catalogue();
+        let led = self.served_groups(handle);
+        let mut all = Vec::new();
         let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| &group.channels);
         for (name, subscription) in subscriptions.filter(|(_, subscription)| subscription.is_active) {
             let live = place::live(&catalogue, name);
@@ -286,7 +304,8 @@ impl Monitoring<'_> {
                 let mut state = self.queues().queue_state(handle, &catalogue, key, group)?;
                 if catalogue.mirrored_by(log.generation).is_some() {
                     // Its workers are at the source, and its position follows the log start only later.
-                    (state.info.delivered_at, state.info.removed) = (handle.append_time(), 0);
+                    state.info.delivered_at = handle.append_time();
+                    state.info.removed = 0;
                 } else if state.next < handle.log_start(log)? {
                     // A queue without workers has not stored the time of this removal yet.
                     state.info.removed_at = Some(handle.append_time());
@@ -306,6 +325,7 @@ impl Monitoring<'_> {
             };
             queues.iter_mut().map(|queue| (bound(queue), queue)).collect()
         };
+
         bounds.sort_by_key(|(bound, _)| bound.reached.map(|(_, time)| time));
         let at = |queue: &Measured, offset| ReadPosition { log: queue.key.log, committed: Some(offset) };
         let wanted = bounds.iter().flat_map(|(_, queue)| {
@@ -315,6 +335,7 @@ impl Monitoring<'_> {
             let offsets = [(info.unfinished() > 0).then_some(info.start), needs_next.then_some(*next)];
             offsets.into_iter().flatten().map(|offset| at(queue, offset))
         });
+
         let wanted: Vec<ReadPosition> = wanted.collect();
         let found = wanted.iter().zip(self.unread_with(handle, &wanted, READS_MAX).await);
         let ages: BTreeMap<_, _> =
@@ -335,7 +356,8 @@ impl Monitoring<'_> {
 /// The items that fit into one answer, in their order. `size` returns the stuck queues of an item, which have priority,
 /// and the bytes of its names.
 fn fitting<'a, T>(all: Vec<T>, size: impl Fn(&T) -> (&'a [StuckQueues], usize)) -> Vec<T> {
-    let (mut all, mut bytes) = (all.into_iter().enumerate().collect::<Vec<_>>(), 0);
+    let mut all = all.into_iter().enumerate().collect::<Vec<_>>();
+    let mut bytes = 0;
     all.sort_by_key(|(_, item)| Reverse(size(item).0.len()));
     all.retain(|(_, item)| {
         let (stuck, names) = size(item);
@@ -357,7 +379,8 @@ pub(super) fn node_part(all: &NodeQueues) -> Vec<(QueueId, QueueTotals)> {
 /// The subscriptions whose group and channel a client may see.
 pub(super) fn visible(all: &[SubscriptionUsage], may_see: impl Fn(&str, &str) -> bool) -> QueueUsage {
     let all: Vec<_> = all.iter().filter(|one| may_see(&one.group, &one.channel)).collect();
-    let (count, kept) = (all.len(), fitting(all, |&one| (&one.stuck, one.group.len() + one.channel.len())));
+    let count = all.len();
+    let kept = fitting(all, |&one| (&one.stuck, one.group.len() + one.channel.len()));
     QueueUsage { complete: kept.len() == count, subscriptions: kept.into_iter().cloned().collect() }
 }
 
@@ -400,6 +423,7 @@ mod tests {
             trouble: None,
             letter_channels: Vec::new(),
         };
+
         let state = QueueState {
             info,
             cause: None,
@@ -408,6 +432,7 @@ mod tests {
             locks_max: 100,
             holds_retention: false,
         };
+
         let key = QueueKey { log, queue: QueueId(1) };
         let mut queue = Measured { key, state, end: Offset(5), oldest: Some(HOUR), first_ready: Some(HOUR) };
         change(&mut queue);
@@ -441,7 +466,10 @@ mod tests {
         let due = |since, oldest| {
             causes(|queue| {
                 let info = &mut queue.state.info;
-                (info.ready, info.waiting, info.due, queue.oldest) = (0, 1, Some(ago(since)), Some(oldest));
+                info.ready = 0;
+                info.waiting = 1;
+                info.due = Some(ago(since));
+                queue.oldest = Some(oldest);
             })
         };
         assert_eq!([due(-60, HOUR), due(299, HOUR), due(9_000, 10)], [[], [], []]);
@@ -463,8 +491,9 @@ mod tests {
     #[test]
     fn a_partition_without_an_answer_makes_the_sums_unknown_and_hides_no_trouble() {
         let full = backlog(1, |queue| {
-            (queue.state.cause, queue.state.info.trouble, queue.oldest) =
-                (Some(StuckCause::Full), Some(String::new()), None);
+            queue.state.cause = Some(StuckCause::Full);
+            queue.state.info.trouble = Some(String::new());
+            queue.oldest = None;
         });
         let queues = [backlog(0, |_| ()), full];
         assert_eq!(judge(&queues, 3), (None, vec![StuckCause::Full]));

@@ -29,7 +29,8 @@ type Parts = Vec<(NodeId, NodeReaders)>;
 impl Monitoring<'_> {
     /// Collects the readers from all nodes. Leaves out what the client may not see.
     pub(super) async fn readers(self, name: &str) -> Result<ChannelReaders, BrokerError> {
-        let (own, handle) = (self.shared.own(), self.context.open()?);
+        let own = self.shared.own();
+        let handle = self.context.open()?;
         let is_current = !self.context.is_cut_off() && self.context.catch_up_catalogue().await;
         let catalogue = handle.catalogue();
         let channel = existing(&catalogue, name)?;
@@ -44,6 +45,7 @@ impl Monitoring<'_> {
             members: Some(group.members),
             lag: group.records,
         }));
+
         let subscribed =
             catalogue.share_groups().iter().filter(|(_, group)| group.channels.contains_key(name));
         readers.extend(subscribed.take(CLIENTS_LISTED_MAX + 1).map(|(group, _)| {
@@ -56,10 +58,13 @@ impl Monitoring<'_> {
                 lag: place.ok().and_then(|place| queues.get(place)?.totals.as_ref()).map(unfinished),
             }
         }));
+
         let all_groups = readers.len();
         readers.retain(|reader| self.consumer_groups().may_see(&reader.name));
-        let (has_hidden, is_led) = (readers.len() < all_groups, has_one_leader_each(channel, &parts));
+        let has_hidden = readers.len() < all_groups;
+        let is_led = has_one_leader_each(channel, &parts);
         readers.extend(cursors(&parts, is_led));
+
         let gaps = [
             (!is_current, "no majority has confirmed the list of share groups"),
             (!groups.complete, "a coordinator of consumer groups has not answered"),
@@ -71,6 +76,7 @@ impl Monitoring<'_> {
             (has_hidden, "you lack the permission to describe some groups"),
             (readers.len() > CLIENTS_LISTED_MAX, "there are too many to list"),
         ];
+
         readers.truncate(CLIENTS_LISTED_MAX);
         let fetching =
             merged(&catalogue, parts.into_iter().map(|(node, part)| (node, part.fetching)).collect());
@@ -91,15 +97,19 @@ impl Monitoring<'_> {
 
     /// The part of this node. It reads only applied state, so it wakes no raft group.
     pub(super) async fn readers_here(self, generation: Generation) -> Result<NodeReaders, BrokerError> {
-        let (shared, handle) = (Arc::clone(self.shared), self.context.open()?.clone());
+        let shared = Arc::clone(self.shared);
+        let handle = self.context.open()?.clone();
         let listing = async move { shared.own().list_readers(&handle, generation) };
         self.context.effects().blocking(listing).await.map_err(|_| not_ready!("the list of readers"))
     }
 
     fn list_readers(self, handle: &NodeHandle, generation: Generation) -> NodeReaders {
-        let (catalogue, served) = (handle.catalogue(), self.served_groups(handle));
+        let catalogue = handle.catalogue();
+        let served = self.served_groups(handle);
         let Some(channel) = catalogue.channel_of(generation) else { return NodeReaders::default() };
-        let (mut led, mut lags) = (Vec::new(), BTreeMap::new());
+        let mut led = Vec::new();
+        let mut lags = BTreeMap::new();
+
         for (log, _) in channel.logs().filter(|(_, group)| served.contains(group)) {
             let Some((cursors, reader)) = handle.readers().cursors(log).zip(handle.reader(log)) else {
                 continue;
@@ -109,11 +119,13 @@ impl Monitoring<'_> {
                 add(&mut lags, name, reader.end().get().saturating_sub(offset.get()));
             }
         }
+
         let subscribed =
             catalogue.share_groups().iter().filter(|(_, group)| group.channels.contains_key(&channel.name));
         let members =
             subscribed.filter_map(|(name, _)| Some((name.to_owned(), self.queues().member_count(name)?)));
-        let (open, now) = (self.context.open_connections(), self.context.effects().now());
+        let open = self.context.open_connections();
+        let now = self.context.effects().now();
         let fetching = open.iter().filter(|one| one.has_fetched(generation, now) == Some(true));
         NodeReaders {
             led,
@@ -147,6 +159,7 @@ fn cursors(parts: &Parts, is_exact: bool) -> impl Iterator<Item = Reader> {
     for (name, lag) in parts.iter().flat_map(|(_, part)| &part.cursors) {
         add(&mut lags, name.clone(), *lag);
     }
+
     let kind = ReaderKind::Cursor;
     lags.into_iter().map(move |(name, lag)| Reader {
         kind,

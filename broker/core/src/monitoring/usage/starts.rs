@@ -11,15 +11,18 @@ use crate::monitoring::Monitoring;
 impl Monitoring<'_> {
     /// Collects the starts from all nodes. Leaves out the names that the client may not see.
     pub(super) async fn log_starts(self, channel: &str) -> Result<Vec<LogStarts>, BrokerError> {
-        let (own, handle) = (self.shared.own(), self.context.open()?);
+        let own = self.shared.own();
+        let handle = self.context.open()?;
         if existing(&handle.catalogue(), channel).is_err() {
             self.context.catch_up_catalogue().await;
         }
+
         let request = typed::node_starts(existing(&handle.catalogue(), channel)?.generation);
         let mut all = Vec::new();
         for (_, part) in own.forwarder().ask_all(request, ANSWER_WITHIN).await {
             all.extend(part);
         }
+
         // A deposed leader may answer, too.
         all.sort_by_key(|one| (one.partition, std::cmp::Reverse(one.log.offset)));
         all.dedup_by_key(|one| one.partition);

@@ -93,9 +93,11 @@ impl TimeCache {
         if backlog.first >= backlog.end {
             return false;
         }
+
         let has_space = self.times.len() < TIMES_MAX;
         let Some(known) = self.times.get_mut(&backlog.key()) else { return has_space };
         known.asked = now;
+
         let is_old = now.saturating_sub(known.read) >= KEPT;
         match known.found {
             FirstRecord::Appended(_) => is_old && backlog.is_compacted,
@@ -112,7 +114,8 @@ impl TimeCache {
     }
 
     fn unread(&self, backlog: &Backlog, now: TimestampMs) -> Unread {
-        let (end, records) = (backlog.end, backlog.end.get().saturating_sub(backlog.first.get()));
+        let end = backlog.end;
+        let records = backlog.end.get().saturating_sub(backlog.first.get());
         let (records, seconds) = match self.times.get(&backlog.key()).map(|known| known.found) {
             _ if records == 0 => (0, Some(0)),
             Some(FirstRecord::NoneBefore(before)) if before >= end => (0, Some(0)),
@@ -141,6 +144,7 @@ impl Backlog {
             let begun = archive.segment_begun(self.reader.log(), self.first).await;
             return begun.ok().map(FirstRecord::Appended);
         }
+
         let (first, is_decided) = self.first_record()?;
         let time = if first < self.end { self.reader.append_time_from(first).ok()? } else { None };
         let found = if is_decided { FirstRecord::Appended } else { FirstRecord::Undecided };
@@ -149,17 +153,21 @@ impl Backlog {
 
     /// Passes control batches and aborted batches. Returns the offset behind them, and whether it is stable.
     fn first_record(&self) -> Option<(Offset, bool)> {
-        let (stable, outcomes, mut at) = (self.reader.stable_end(), self.reader.outcomes(), self.first);
+        let stable = self.reader.stable_end();
+        let outcomes = self.reader.outcomes();
+        let mut at = self.first;
         let is_no_record = |header: BatchHeader| {
-            let (producer, base) =
-                (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
+            let producer = ProducerId(header.producer_id);
+            let base = Offset(header.base_offset.cast_unsigned());
             header.is_control()
                 || header.is_transactional() && outcomes.of(producer, base) == Some(TransactionEnd::Aborted)
         };
+
         for _ in 0..PASSED_MAX {
             if at >= self.end {
                 break;
             }
+
             let read = self.reader.read(at, 1).ok()?;
             if !read.batches.iter().all(|batch| BatchHeader::parse(batch).is_ok_and(is_no_record)) {
                 break;
@@ -179,14 +187,18 @@ impl Monitoring<'_> {
     ) -> BTreeMap<ReadPosition, Unread> {
         positions.sort_unstable();
         positions.dedup();
-        let (catalogue, effects) = (handle.catalogue(), self.context.effects());
-        let (mut leaders, mut by_node) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<ReadPosition>>::new());
+        let catalogue = handle.catalogue();
+        let effects = self.context.effects();
+        let mut leaders = BTreeMap::new();
+        let mut by_node = BTreeMap::<NodeId, Vec<ReadPosition>>::new();
+
         for position in positions {
             let Ok(group) = place::current_group(handle, &catalogue, position.log) else { continue };
             for node in leaders.entry(group).or_insert_with(|| possible_leaders(handle, group)) {
                 by_node.entry(*node).or_default().push(position);
             }
         }
+
         let deadline = effects.after(ANSWER_WITHIN);
         let ask = |(node, positions): (NodeId, Vec<ReadPosition>)| async move {
             let mut found = Vec::new();
@@ -222,7 +234,8 @@ impl Monitoring<'_> {
         positions: &[ReadPosition],
         reads_max: usize,
     ) -> Vec<Option<Unread>> {
-        let (catalogue, led) = (handle.catalogue(), self.served_groups(handle));
+        let catalogue = handle.catalogue();
+        let led = self.served_groups(handle);
         let backlog = |ReadPosition { log, committed }: &ReadPosition| {
             place::current_group(handle, &catalogue, *log).ok().filter(|group| led.contains(group))?;
             let (reader, marks) = handle.readers().reader_with_marks(*log)?;
@@ -231,19 +244,23 @@ impl Monitoring<'_> {
             let end = Some(reader.end()).filter(|end| first <= *end)?;
             Some(Backlog { first, end, is_compacted: first < marks.goal().keys, reader })
         };
+
         let backlogs: Vec<Option<Backlog>> = positions.iter().map(backlog).collect();
-        let (AppendTimes { known, turns: [disk, archive] }, now) =
-            (&self.shared.usage.append_times, self.context.effects().now());
+        let AppendTimes { known, turns: [disk, archive] } = &self.shared.usage.append_times;
+        let now = self.context.effects().now();
         let (mut archived, mut local): (Vec<_>, Vec<_>) = {
             let mut known = known.lock();
             let due = backlogs.iter().flatten().filter(|backlog| known.is_due(backlog, now));
             due.cloned().partition(Backlog::is_archived)
         };
+
         archived.truncate(reads_max);
         local.truncate(reads_max);
         let reads = async { tokio::join!(self.read_times(disk, local), self.read_times(archive, archived)) };
         self.context.effects().by(self.context.effects().after(READS_WITHIN), reads).await;
-        let (mut known, time) = (known.lock(), handle.append_time());
+
+        let mut known = known.lock();
+        let time = handle.append_time();
         known.sweep(now);
         backlogs.iter().map(|backlog| Some(known.unread(backlog.as_ref()?, time))).collect()
     }
@@ -253,9 +270,11 @@ impl Monitoring<'_> {
         if backlogs.is_empty() {
             return;
         }
+
         let Ok(turn) = Arc::clone(turn).acquire_owned().await else { return };
         let archive = self.context.attached().ok().and_then(|handle| handle.archive_reader());
-        let (known, now) = (Arc::clone(&self.shared.usage.append_times.known), self.context.effects().now());
+        let known = Arc::clone(&self.shared.usage.append_times.known);
+        let now = self.context.effects().now();
         let read = self.context.effects().blocking(async move {
             for backlog in backlogs {
                 // The request before this one may have read it.
@@ -275,6 +294,7 @@ fn possible_leaders(handle: &NodeHandle, group: GroupId) -> Vec<NodeId> {
     if let Some(leader) = handle.leader(group) {
         return vec![leader];
     }
+
     let catalogue = handle.catalogue();
     let replicas = catalogue.group(group).into_iter().flat_map(|placement| placement.replicas.values());
     replicas.map(|replica| replica.node).collect()

@@ -69,22 +69,30 @@ pub(in crate::queues) fn needs_checks(catalogue: &Catalogue, channel: &Channel) 
 impl QueueLeader {
     /// Call it while the pending state equals the stored queue.
     pub(super) fn begin_check(&mut self, handle: &NodeHandle, now: Now) {
-        let (checks, own) = (&mut self.checks, &self.state.queue.filters);
+        let checks = &mut self.checks;
+        let own = &self.state.queue.filters;
         if now.clock < checks.next_at {
             return;
         }
+
         checks.next_at = now.clock.saturating_add(TICK);
         let found = own.start().and_then(|from| Some((from, self.task.witnesses(handle)?)));
         let Some((from, (end, witnesses))) = found.filter(|(from, (end, _))| from < end) else {
-            (checks.unclaimed, checks.error) = (None, None);
+            checks.unclaimed = None;
+            checks.error = None;
             return;
         };
         let is_known = checks.unclaimed == Some(from) && checks.last.1 == witnesses;
+
         if is_known && now.clock < checks.last.0.saturating_add(RECHECK) {
             return;
         }
-        (checks.next_at, checks.last) = (Duration::MAX, (now.clock, witnesses.clone()));
-        let (task, number, own) = (self.task.clone(), self.number, own.clone());
+
+        checks.next_at = Duration::MAX;
+        checks.last = (now.clock, witnesses.clone());
+        let task = self.task.clone();
+        let number = self.number;
+        let own = own.clone();
         self.spawn(
             async move { Job::Checked(number, Box::pin(task.check(from, end, &own, &witnesses)).await) },
         );
@@ -97,8 +105,10 @@ impl QueueLeader {
             Ok(Checked::Unclaimed(offset)) => (offset, TICK, Some(offset)),
             Err(_) => (Offset::ZERO, TICK, None),
         };
+
         self.state.queue.release_skipped(end);
-        (self.checks.next_at, self.checks.unclaimed) = (now.clock.saturating_add(pause), unclaimed);
+        self.checks.next_at = now.clock.saturating_add(pause);
+        self.checks.unclaimed = unclaimed;
         self.checks.error = result.err().map(|error| format!("cannot read skipped records: {error}"));
     }
 }
@@ -107,10 +117,12 @@ impl Task {
     /// The first offset that a queue of the log has not finished, and the other queues. `None` if no check is needed, or if a
     /// queue has not begun.
     fn witnesses(&self, handle: &NodeHandle) -> Option<(Offset, Vec<Witness>)> {
-        let (catalogue, log) = (handle.catalogue(), self.key.log);
+        let catalogue = handle.catalogue();
+        let log = self.key.log;
         let channel = catalogue.channel_of(log.generation).filter(|found| needs_checks(&catalogue, found))?;
         handle.readers().read_queues(self.group, log, |queues| {
-            let (mut end, mut witnesses) = (queues.all().get(&self.key)?.start(), Vec::new());
+            let mut end = queues.all().get(&self.key)?.start();
+            let mut witnesses = Vec::new();
             for queue in catalogue.share_groups().of_channel(&channel.name).filter(|id| *id != self.key.queue)
             {
                 let other = queues.all().get(&QueueKey { log, queue })?;
@@ -132,20 +144,24 @@ impl Task {
         // What a witness has seen and does not hold needs no read.
         let released = witnesses.iter().filter(|one| one.from <= from);
         from = released.map(|one| one.filters.start().unwrap_or(end)).fold(from, Offset::max);
+
         let is_unclaimed = |record: &&EncodedRecord| {
             let has_missed = |one: &Witness| record.offset < one.from || one.filters.has_skipped(record);
             record.offset < end && own.has_skipped(record) && witnesses.iter().all(has_missed)
         };
         let _turn = self.turn_to_scan(Some(from)).await;
+
         for _ in 0..PAGES_MAX {
             if from >= end || seeded!(ReleaseUnclaimed) {
                 return Ok(Checked::Waits(end));
             }
+
             let page = self
                 .shared
                 .own()
                 .read_page(self.key.log, Isolation::Committed, from, Access::Sequential)
                 .await?;
+
             if let Some(record) = page.records.iter().map(|(record, _)| record).find(is_unclaimed) {
                 return Ok(Checked::Unclaimed(record.offset));
             } else if page.next <= from {

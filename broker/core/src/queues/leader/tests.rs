@@ -8,8 +8,10 @@ const fn any_job() -> Job {
 
 #[tokio::test(start_paused = true)]
 async fn a_round_waits_no_longer_than_the_last_one_took() {
-    let (effects, (_sender, mut inbox)) = (Effects::paused(), mpsc::channel(JOBS_MAX));
-    let (begun, took) = (effects.now(), Duration::from_millis(2));
+    let effects = Effects::paused();
+    let (_sender, mut inbox) = mpsc::channel(JOBS_MAX);
+    let begun = effects.now();
+    let took = Duration::from_millis(2);
     effects.sleep(took).await;
 
     Awaited::after_round(&effects, begun, 2).gather(&effects, &mut inbox, &mut vec![any_job()]).await;
@@ -20,10 +22,11 @@ async fn a_round_waits_no_longer_than_the_last_one_took() {
 /// Regression: a round added a full inbox to the jobs that it had. Under overload, each round could be larger than the last one.
 #[tokio::test(start_paused = true)]
 async fn a_round_that_waits_gets_no_more_jobs_than_the_limit() {
-    let (effects, (sender, mut inbox)) = (Effects::paused(), mpsc::channel(JOBS_MAX));
+    let effects = Effects::paused();
+    let (sender, mut inbox) = mpsc::channel(JOBS_MAX);
     (0..JOBS_MAX).for_each(|_| sender.try_send(any_job()).unwrap());
-    let (awaited, mut jobs) =
-        (Awaited { jobs: 2 * JOBS_MAX, until: effects.after(GATHER_MAX) }, vec![any_job()]);
+    let awaited = Awaited { jobs: 2 * JOBS_MAX, until: effects.after(GATHER_MAX) };
+    let mut jobs = vec![any_job()];
 
     awaited.gather(&effects, &mut inbox, &mut jobs).await;
 

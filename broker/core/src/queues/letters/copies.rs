@@ -69,6 +69,7 @@ impl Copies {
         if self.ready.records.is_empty() || now >= self.ready.kept_until {
             self.ready = CopiedRecords::default();
         }
+
         let is_due = !self.is_reading && !self.wanted.is_empty() && self.ready.records.is_empty();
         self.is_reading |= is_due;
         is_due.then(|| self.wanted.clone())
@@ -76,7 +77,8 @@ impl Copies {
 
     /// Takes the result of a read. Returns the offsets that are worth another try now.
     pub(in crate::queues) fn end(&mut self, read: Option<CopiedRecords>) -> Vec<Offset> {
-        (self.is_reading, self.has_failed) = (false, read.is_none());
+        self.is_reading = false;
+        self.has_failed = read.is_none();
         self.ready = read.unwrap_or_default();
         self.wanted.retain(|offset, _| !self.has_failed && !self.ready.records.contains_key(offset));
         self.ready.records.keys().copied().collect()
@@ -93,15 +95,18 @@ pub(in crate::queues) async fn read(
     let table = &queues.shared.table;
     let _turn = table.archive_searches.acquire().await;
     let letters = queues.read_letters(&Vec::from_iter(wanted.values().copied()), true).await?;
-    let (mut records, mut bytes) = (BTreeMap::new(), 0);
+    let mut records = BTreeMap::new();
+    let mut bytes = 0;
+
     for (offset, letter) in wanted.into_keys().zip(letters) {
         let batch = letter.and_then(|letter| alone(&original(letter, log.partition, offset)?));
         bytes += batch.as_ref().map_or(0, |batch| batch.bytes().len());
         let decoded = |batch| Some((EncodedRecords::of(&batch, offset).ok()?.next()?.ok()?, batch));
         records.insert(offset, batch.and_then(decoded));
     }
-    let (memory, kept_until) =
-        (table.memory_for_copies(tenant, bytes), queues.context.effects().now().saturating_add(KEPT));
+
+    let memory = table.memory_for_copies(tenant, bytes);
+    let kept_until = queues.context.effects().now().saturating_add(KEPT);
     let no_memory = || not_ready!("memory for the records of dead letters");
     Ok(CopiedRecords { records, kept_until, _memory: Some(memory.ok_or_else(no_memory)?) })
 }

@@ -43,9 +43,11 @@ pub(in crate::queues) fn ask_leaders(
     turn: &Arc<Mutex<Deadline>>,
 ) {
     let Ok(mut refresh) = Arc::clone(turn).try_lock_owned() else { return };
-    let (catalogue, effects) = (handle.catalogue(), queues.context.effects());
+    let catalogue = handle.catalogue();
+    let effects = queues.context.effects();
     let mut logs = unread_letters(handle, &catalogue, led);
     handle.retain_checked_letters(|log| logs.contains_key(log));
+
     if effects.has_passed(*refresh) {
         *refresh = effects.after(REFRESH);
     } else {
@@ -54,7 +56,9 @@ pub(in crate::queues) fn ask_leaders(
     if logs.is_empty() {
         return;
     }
-    let (cluster, handle) = (Arc::clone(&queues.shared.cluster), handle.clone());
+
+    let cluster = Arc::clone(&queues.shared.cluster);
+    let handle = handle.clone();
     effects.executor.spawn(Box::pin(async move {
         for (log, mut offsets) in logs {
             // The newest ones first, so that a failed archive holds no others back.
@@ -92,6 +96,7 @@ fn unread_letters(
             }
         });
     }
+
     logs.retain(|log, _| catalogue.channel_of(log.generation).is_some_and(Channel::is_live));
     logs.into_iter().map(|(log, (_, unread))| (log, unread)).collect()
 }
@@ -105,18 +110,22 @@ impl WorkQueues<'_> {
         offsets: Vec<Offset>,
     ) -> Result<QueueAnswer, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        let (handle, effects) = (self.context.open()?, self.context.effects());
+        let handle = self.context.open()?;
+        let effects = self.context.effects();
         let group = self.context.led_group(handle, log)?;
         if known.is_none() || known != gaps_of(handle, log) {
             log_barrier(handle, group, log, self.context.limits().request).await?;
         }
+
         let gaps = gaps_of(handle, log).ok_or_else(|| not_ready!("log {log}"))?;
-        let (mut pages, mut exist, deadline) =
-            (Pages::new(log, Isolation::Uncommitted), Vec::new(), effects.after(READ_TIME));
+        let mut pages = Pages::new(log, Isolation::Uncommitted);
+        let mut exist = Vec::new();
+        let deadline = effects.after(READ_TIME);
         for offset in offsets {
             if gaps.reached.is_none() || effects.has_passed(deadline) {
                 break;
             }
+
             let Ok(letter) = pages.decoded(self, offset).await else { break };
             exist.push(letter.is_some());
         }
@@ -125,11 +134,13 @@ impl WorkQueues<'_> {
 }
 
 fn gaps_of(handle: &NodeHandle, log: LogId) -> Option<LetterGaps> {
-    let (reader, goal, log_start) =
-        (handle.reader(log)?, handle.compaction_goal(log)?, handle.log_start(log)?);
+    let reader = handle.reader(log)?;
+    let goal = handle.compaction_goal(log)?;
+    let log_start = handle.log_start(log)?;
     // Only copied records have epoch 0.
     let is_copy = reader.epoch_at(log_start) == Some(LeaderEpoch::ZERO);
     let copied_to = if is_copy { reader.epoch_end(LeaderEpoch::ZERO).1 } else { Offset::ZERO };
+
     // Segments that have left the node never change.
     let has_reached = reader.compacted().has_reached(goal) || goal.keys <= reader.start();
     Some(LetterGaps {

@@ -44,14 +44,17 @@ pub(in crate::queues) fn search(
     if all.is_empty() {
         return;
     }
-    let (shared, handle, effects) =
-        (Arc::clone(queues.shared), handle.clone(), queues.context.effects().clone());
+
+    let shared = Arc::clone(queues.shared);
+    let handle = handle.clone();
+    let effects = queues.context.effects().clone();
     queues.context.effects().executor.spawn(Box::pin(async move {
         let begun = effects.now();
         for (key, (place, exposed)) in all {
             let archived = archived.entry(key).or_default();
             Box::pin(tell_queue(shared.own(), &handle, place, exposed, archived)).await;
         }
+
         let took = effects.now().saturating_sub(begun);
         effects.sleep(took.saturating_mul(REST).clamp(PAUSES.0, PAUSES.1)).await;
         drop(archived);
@@ -88,7 +91,9 @@ pub(super) fn read_exposed(
 
 /// The exposed dead letters of a queue whose records certainly are in no letter.
 fn without_letter(handle: &NodeHandle, place: QueueLocation) -> BTreeMap<Offset, DeadLetter> {
-    let (catalogue, mut known, mut all) = (handle.catalogue(), BTreeMap::new(), BTreeMap::new());
+    let catalogue = handle.catalogue();
+    let mut known = BTreeMap::new();
+    let mut all = BTreeMap::new();
     read_exposed(handle, place, |queue, end| {
         all.extend(queue.dead_letters.range(..end).filter(|(_, dead)| {
             let Some((log, offset)) = dead.copy() else { return true };
@@ -108,9 +113,11 @@ async fn tell_queue(
     archived: &mut BTreeSet<Offset>,
 ) {
     let Some((start, reader)) = handle.log_start(key.log).zip(handle.reader(key.log)) else { return };
-    let (mut pages, mut lost, mut skips_archive) =
-        (Pages::new(key.log, Isolation::Uncommitted), Vec::new(), false);
+    let mut pages = Pages::new(key.log, Isolation::Uncommitted);
+    let mut lost = Vec::new();
+    let mut skips_archive = false;
     archived.retain(|offset| exposed.contains_key(offset));
+
     for (offset, dead) in exposed {
         let is_archived = offset < reader.start();
         if offset < start {
@@ -124,6 +131,7 @@ async fn tell_queue(
             }
         }
     }
+
     if !lost.is_empty() {
         queues.send_job(key, group, Job::Lost(lost));
     }

@@ -55,6 +55,7 @@ pub(in crate::queues) fn notice(
         ("message", format!("{}{separator}{message}", reason(dead.failure))),
         ("topic.id", channel.uuid.to_string()),
     ];
+
     let reported = exit_code.map(|code| ("exit.code", code.to_string())).into_iter();
     let reported = reported.chain((!output.is_empty()).then_some(("output", output)));
     always.into_iter().chain(reported).map(|(name, value)| header(name, value)).collect()

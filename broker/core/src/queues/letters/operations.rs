@@ -54,6 +54,7 @@ impl WorkQueues<'_> {
         for info in &mut listed {
             info.report = info.report.take().map(|stored| reports::original(node, log, stored));
         }
+
         let catalogue = node.catalogue();
         let may_read = |(log, _): &Letter| {
             catalogue
@@ -65,7 +66,9 @@ impl WorkQueues<'_> {
             .filter(|_| with_reports)
             .filter_map(|info| Some((info.letter.filter(may_read)?, info)))
             .collect();
-        let (own, deadline) = (self.shared.own(), self.context.deadline());
+        let own = self.shared.own();
+        let deadline = self.context.deadline();
+
         while !unread.is_empty() {
             let places: Vec<Letter> = unread.iter().map(|(letter, _)| *letter).collect();
             let late = || not_ready!("the dead-letter channel");
@@ -75,9 +78,11 @@ impl WorkQueues<'_> {
                 .by(deadline, own.read_letters(&places, false))
                 .await
                 .ok_or_else(late)??;
+
             for ((_, info), letter) in unread.drain(..letters.len()).zip(letters) {
                 if let Some(letter) = letter.filter(|letter| names(letter, log.partition, info.offset)) {
-                    (info.written_at, info.report) = (Some(letter.timestamp), report(&letter));
+                    info.written_at = Some(letter.timestamp);
+                    info.report = report(&letter);
                 }
             }
         }
@@ -96,22 +101,28 @@ impl WorkQueues<'_> {
         if action == DeadLetterAction::Discard {
             self.check_group(Operation::Delete, group)?;
         }
+
         let place = self.locate_current(group, log).await?;
         if offsets.len() > DEAD_LETTERS_PER_REQUEST_MAX {
             let reason =
                 format!("{} offsets, at most {DEAD_LETTERS_PER_REQUEST_MAX} are allowed", offsets.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let (handle, offsets, mut starts) =
-            (self.context.open()?, BTreeSet::from_iter(offsets), BTreeMap::new());
+
+        let handle = self.context.open()?;
+        let offsets = BTreeSet::from_iter(offsets);
+        let mut starts = BTreeMap::new();
         let start = handle.log_start(log).filter(|_| action == DeadLetterAction::Retry).unwrap_or_default();
         let goal =
             handle.compaction_goal(log).filter(|_| action == DeadLetterAction::Retry).unwrap_or_default();
-        let (own, mut pages, mut compacted) =
-            (self.shared.own(), Pages::new(log, Isolation::Uncommitted), BTreeSet::new());
+        let own = self.shared.own();
+        let mut pages = Pages::new(log, Isolation::Uncommitted);
+        let mut compacted = BTreeSet::new();
+
         for &offset in offsets.range(start..goal.keys.max(start)) {
             compacted.extend(pages.decoded(own, offset).await?.is_none().then_some(offset));
         }
+
         let with_letters = self.read_queue(place, |queue| {
             offsets
                 .range(..start)
@@ -119,9 +130,11 @@ impl WorkQueues<'_> {
                 .filter_map(|offset| Some(queue.dead_letters.get(offset)?.letter?.0))
                 .collect::<BTreeSet<_>>()
         })?;
+
         for log in with_letters {
             starts.insert(log, own.first_letter(log).await?);
         }
+
         self.context.admit_changes(1).await?;
         let settled =
             self.ask(place, |to| Job::Settle(Settling { offsets, action, starts, compacted }, to)).await;
@@ -165,7 +178,8 @@ impl WorkQueues<'_> {
         copies: Vec<(LogId, Letter)>,
     ) -> Result<u64, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        let (handle, catalogue) = (self.context.open()?, self.current_catalogue().await?);
+        let handle = self.context.open()?;
+        let catalogue = self.current_catalogue().await?;
         let place = self.locate_current(group, log).await?;
         let copies: BTreeMap<_, _> = copies
             .into_iter()
@@ -173,6 +187,7 @@ impl WorkQueues<'_> {
             .filter_map(|(from, (copy, end))| Some((from, (copy, catalogue.first_offset(copy)?..end))))
             .collect();
         let has_copies = !copies.is_empty();
+
         self.ask(place, |to| Job::Relink(copies, to)).await?;
         if has_copies {
             let of = format!("share group {} in {}", quoted(group), handle.describe_log(log));
@@ -180,6 +195,7 @@ impl WorkQueues<'_> {
                 .record_event(EventKind::Group, format!("linked restored dead letters to {of}"))
                 .await?;
         }
+
         let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
         let intact_from = handle.log_start(log).unwrap_or_default().max(compacted_to);
         let is_lost =
@@ -218,8 +234,10 @@ impl WorkQueues<'_> {
         offsets: Vec<Offset>,
         with_records: bool,
     ) -> Result<Vec<Option<Vec<u8>>>, BrokerError> {
-        let (mut letters, mut bytes) = (Vec::new(), 0);
+        let mut letters = Vec::new();
+        let mut bytes = 0;
         self.context.check_cluster(Operation::Alter)?;
+
         let handle = self.context.open()?;
         log_barrier(handle, self.context.led_group(handle, log)?, log, self.context.limits().request).await?;
         let end = handle.reader(log).ok_or_else(|| not_ready!("log {log}"))?.end();
@@ -230,6 +248,7 @@ impl WorkQueues<'_> {
             if bytes > PAYLOAD_BYTES_MAX && !letters.is_empty() {
                 break;
             }
+
             let letter = letter.map(|letter| if with_records { letter } else { only_notice(letter) });
             letters.push(letter.as_ref().and_then(alone).map(|batch| batch.bytes().to_vec()));
         }
@@ -249,6 +268,7 @@ impl WorkQueues<'_> {
         if is_deleted(&self.context.open()?.catalogue(), log) {
             return Ok(vec![None; asked]);
         }
+
         let request = typed::read_letters(log, offsets, with_records);
         let invalid = |reason: String| BrokerError::ReadFailed { log, reason };
         let decode = |bytes: Vec<u8>| {
@@ -258,6 +278,7 @@ impl WorkQueues<'_> {
                 .and_then(|mut records| records.next().transpose())
                 .map_err(|error| invalid(error.to_string()))
         };
+
         let letters = self.shared.ask(request).await?;
         if !(1..=asked).contains(&letters.len()) {
             return Err(invalid("its leader has not answered with letters".to_owned()));

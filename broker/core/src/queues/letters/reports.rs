@@ -31,6 +31,7 @@ pub(in crate::queues) fn stored(node: &NodeHandle, log: LogId, report: FailureRe
         // A start or a full disk has left the key file unsynced. The catalogue keeps the key as long as the queue.
         Err(_) => node.keyring().keys(log.generation).newest().cloned(),
     };
+
     let Some(key) = key else { return without_key(&report) };
     let output = BASE64_STANDARD.encode(key.seal(CONTEXT, &report.to_bytes()));
     FailureReport { message: ENCRYPTED.to_owned(), output, ..report }

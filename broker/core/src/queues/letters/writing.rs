@@ -106,12 +106,14 @@ pub(in crate::queues) async fn advance(
     if !handle.confirm_catalogue(queues.context.limits().request).await {
         return Err("no majority confirms the settings of the group".to_owned());
     }
+
     let catalogue = &handle.catalogue();
     let found = catalogue.share_groups().owner(key.queue).zip(catalogue.channel_of(key.log.generation));
     let ((group, stored), channel) = found.ok_or("the queue is being deleted")?;
-    let (mut settings, removes_finished) =
-        (ShareSettings::of(&stored.settings), catalogue.settings(channel).removes_finished());
+    let mut settings = ShareSettings::of(&stored.settings);
+    let removes_finished = catalogue.settings(channel).removes_finished();
     settings.copies_records |= removes_finished && !stored.settings.contains_key(COPIES);
+
     let origin =
         Origin { queues, catalogue, log: key.log, channel, group, settings, removes_finished, is_awaited };
     match outbox {
@@ -123,13 +125,15 @@ pub(in crate::queues) async fn advance(
 impl<'a> Origin<'a> {
     /// Checks that `channel` can take the letters, and that their principal may move the records there.
     fn target(&self, channel: &'a Channel) -> Result<Target<'a>, String> {
-        let (name, settings) = (&channel.name, self.catalogue.settings(channel));
+        let name = &channel.name;
+        let settings = self.catalogue.settings(channel);
         if self.settings.copies_records && settings.compacts() {
             return Err(format!(
                 "the dead-letter channel `{name}` is compacted, so letters with one key would replace each other: run \
                  `tidelog channel configure {name} --set cleanup.policy=delete`"
             ));
         }
+
         let actor = self
             .settings
             .letters_for
@@ -140,6 +144,7 @@ impl<'a> Origin<'a> {
         let denied = [(Operation::Read, &self.channel.name), (Operation::Write, name)]
             .into_iter()
             .find(|(operation, name)| !may(*operation, name));
+
         if let Some(((operation, denied), principal)) = denied.zip(self.settings.letters_for.as_ref()) {
             let operation = operation.name();
             return Err(format!(
@@ -147,6 +152,7 @@ impl<'a> Origin<'a> {
                  `{DEAD_LETTERS}` of the group again as a principal that has it"
             ));
         }
+
         let limit = self.queues.records().batch_bytes_max(&settings);
         let space = limit.min(PAYLOAD_BYTES_MAX).saturating_sub(HEADER_BYTES);
         // The creator of a channel chooses its limit, too.
@@ -188,6 +194,7 @@ impl<'a> Origin<'a> {
                 outbox: None,
             });
         };
+
         let missing = || {
             format!(
                 "the dead-letter channel `{name}` does not exist: create it with `tidelog channel create {name}`"
@@ -195,10 +202,12 @@ impl<'a> Origin<'a> {
         };
         let target = self.target(place::live(self.catalogue, name).ok_or_else(missing)?)?;
         let is_scarce = self.is_space_scarce(target.channel)?;
-        let (channel, _turn) =
-            (target.channel, self.queues.shared.table.letter_turn(target.channel.generation).await);
-        let (mut pages, mut space, mut offsets) =
-            (Pages::new(self.log, Isolation::Uncommitted), target.space, Vec::new());
+        let channel = target.channel;
+        let _turn = self.queues.shared.table.letter_turn(target.channel.generation).await;
+        let mut pages = Pages::new(self.log, Isolation::Uncommitted);
+        let mut space = target.space;
+        let mut offsets = Vec::new();
+
         for (dead, copy) in dead.iter().take(LETTERS_MAX) {
             let letter = match self.letter(&mut pages, &target, dead, *copy).await? {
                 Some(letter) => letter,
@@ -208,9 +217,11 @@ impl<'a> Origin<'a> {
             if bytes_of(&letter) > space && !offsets.is_empty() {
                 break;
             }
+
             space = space.saturating_sub(bytes_of(&letter));
             offsets.push(dead.offset);
         }
+
         if let Some((first, _)) = dead.first().filter(|_| offsets.is_empty()) {
             return Err(format!(
                 "the record at offset {} does not fit into a batch of `{name}`, so its channel keeps it: raise \
@@ -218,6 +229,7 @@ impl<'a> Origin<'a> {
                 first.offset
             ));
         }
+
         let usable = |last: &Outbox| {
             last.target.generation == channel.generation
                 && last.producer != ProducerId::ZERO
@@ -257,15 +269,17 @@ impl<'a> Origin<'a> {
         let _turn = self.queues.shared.table.letter_turn(channel.generation).await;
         let stamp = ProducerStamp { id: producer, epoch: 0, first_sequence: sequence };
         let Some((batch, copied)) = self.batch(dead, &target, stamp).await? else { return Ok(abandoned) };
-        let (frees_space, exceeds_limit) =
-            (self.is_awaited, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
+        let frees_space = self.is_awaited;
+        let exceeds_limit = target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP;
         let request = typed::write_letters(log, frees_space, exceeds_limit, batch);
         let cluster = Arc::clone(&self.queues.shared.cluster);
         let sending = async move { request.call(|request, batch| cluster.call(request, batch)).await };
+
         if seeded!(FinishWithoutLetter) {
             self.queues.context.effects().executor.spawn(Box::pin(async move { drop(sending.await) }));
             return Ok(Step::stored(&outbox, Offset::ZERO, dead, copied));
         }
+
         let error = match sending.await {
             Ok((base_offset, duplicate)) => {
                 let copied =
@@ -274,9 +288,11 @@ impl<'a> Origin<'a> {
             }
             Err(error) => error,
         };
+
         if seeded!(NewSequenceForLetter) {
             return Ok(abandoned);
         }
+
         let is_forgotten = matches!(
             error.code,
             ErrorCode::UnknownProducer | ErrorCode::OutOfOrderSequence | ErrorCode::ProducerFenced
@@ -316,15 +332,17 @@ impl<'a> Origin<'a> {
         target: &Target<'_>,
         stamp: ProducerStamp,
     ) -> Result<Option<(Bytes, Vec<bool>)>, String> {
-        let (mut builder, mut pages) = (notices::builder(), Pages::new(self.log, Isolation::Uncommitted));
-        let (time, mut copied) =
-            (self.queues.context.attached().map_err(|error| error.to_string())?.append_time(), Vec::new());
+        let mut builder = notices::builder();
+        let mut pages = Pages::new(self.log, Isolation::Uncommitted);
+        let time = self.queues.context.attached().map_err(|error| error.to_string())?.append_time();
+        let mut copied = Vec::new();
         for (dead, copy) in dead {
             match self.letter(&mut pages, target, dead, *copy).await? {
                 Some(letter) if notices::push(&mut builder, time, &letter) => copied.push(has_copy(&letter)),
                 _ => return Ok(None),
             }
         }
+
         let batch = builder.build(Some(stamp)).map_err(|error| error.to_string())?.into_bytes();
         Ok((copied.len() == 1 || batch.len() <= target.space_alone + HEADER_BYTES).then_some((batch, copied)))
     }
@@ -343,6 +361,7 @@ impl<'a> Origin<'a> {
                 .await
                 .map_err(|error| error.to_string())?;
         }
+
         let report = dead.report.clone().map(|stored| reports::original(node, self.log, stored));
         let headers = notice(self.group, self.channel, self.log.partition, &Dead { report, ..*dead });
         let Some(record) = self.record(pages, dead, copy).await.map_err(|error| error.to_string())? else {
@@ -354,6 +373,7 @@ impl<'a> Origin<'a> {
                 headers,
             }));
         };
+
         let fits = |letter: &Record| {
             bytes_of(letter) <= target.space_alone && letter.headers.len() <= RECORD_HEADERS_MAX
         };
@@ -361,6 +381,7 @@ impl<'a> Origin<'a> {
         if fits(&letter) || self.needs_copy() {
             return Ok(Some(letter).filter(fits));
         }
+
         let letter = without_value(letter);
         Ok(Some(if fits(&letter) { letter } else { only_notice(letter) }))
     }

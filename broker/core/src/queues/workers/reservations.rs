@@ -141,6 +141,7 @@ impl Member {
         if let Own::Waiting(ticket) | Own::Used(ticket) = own {
             self.announce(queues, ticket, true);
         }
+
         let mut state = self.state.lock();
         state.first_other(queues.context.effects().now()).is_none().then(|| {
             state.turns += 1;
@@ -154,13 +155,15 @@ impl Member {
         queues: WorkQueues<'_>,
         is_clear_here: bool,
     ) -> Option<Turn<'_>> {
-        let (here, ticket) = (queues.context.node(), self.draw_ticket());
+        let here = queues.context.node();
+        let ticket = self.draw_ticket();
         let is_clear_elsewhere = tell(queues.shared, self.request(here, ticket, false)).await;
         let mut state = self.state.lock();
         let is_first =
             state.first_other(queues.context.effects().now()).is_none_or(|other| (ticket, here) < other);
         (is_clear_here && is_clear_elsewhere && is_first).then(|| {
-            (state.turns, state.own) = (state.turns + 1, Own::Used(ticket));
+            state.turns = state.turns + 1;
+            state.own = Own::Used(ticket);
             Turn(self)
         })
     }
@@ -211,13 +214,14 @@ impl Member {
 
     /// Tells the other nodes, and waits for no answer.
     fn announce(&self, queues: WorkQueues<'_>, ticket: u64, is_over: bool) {
-        let (shared, request) =
-            (Arc::clone(queues.shared), self.request(queues.context.node(), ticket, is_over));
+        let shared = Arc::clone(queues.shared);
+        let request = self.request(queues.context.node(), ticket, is_over);
         queues.context.effects().executor.spawn(Box::pin(async move { _ = tell(&shared, request).await }));
     }
 
     fn request(&self, node: NodeId, ticket: u64, is_over: bool) -> TypedRequest<bool> {
-        let (group, member) = (self.group.clone(), self.id.clone());
+        let group = self.group.clone();
+        let member = self.id.clone();
         typed::reserve_member(Reservation { group, member, node, ticket, is_over })
     }
 }
@@ -245,10 +249,13 @@ impl WorkQueues<'_> {
         if node == self.context.node() {
             return Ok(true);
         }
-        let (handle, member) = (self.context.attached()?, self.shared.table.member(group, id));
+
+        let handle = self.context.attached()?;
+        let member = self.shared.table.member(group, id);
         let mut state = member.state.lock();
-        let (is_known, is_clear) =
-            (state.others.get(&node).is_some_and(|lease| lease.ticket == ticket), state.is_clear(handle));
+        let is_known = state.others.get(&node).is_some_and(|lease| lease.ticket == ticket);
+        let is_clear = state.is_clear(handle);
+
         if !is_over {
             let until = is_clear.then(|| self.context.effects().now() + LEASE);
             state.others.insert(node, Lease { ticket, until });
@@ -256,6 +263,7 @@ impl WorkQueues<'_> {
         } else if is_known {
             state.others.remove(&node);
         }
+
         drop(state);
         if is_over || !is_known {
             member.changed.send_replace(());

@@ -31,14 +31,17 @@ impl Records<'_> {
         search: &Search,
         partitions: usize,
     ) -> Vec<Option<(NodeId, LogBounds)>> {
-        let (effects, &Search { generation, partition, .. }) = (self.context.effects(), search);
+        let effects = self.context.effects();
+        let &Search { generation, partition, .. } = search;
         // An old leader has old ends. Only the question for a registry (`registries`) makes no use of them.
         let is_probe = |position: &SearchPosition| position.lacks_leader && position.partitions.is_empty();
         let confirms = search.count > 0 || !search.position.as_ref().is_some_and(is_probe);
         let request = &typed::log_bounds(generation, partition, confirms);
         let has_waited = search.position.as_ref().is_some_and(|position| position.lacks_leader);
-        let (mut found, mut missing) = (vec![None; partitions], partition.map_or(partitions, |_| 1));
+        let mut found = vec![None; partitions];
+        let mut missing = partition.map_or(partitions, |_| 1);
         let deadline = effects.after(ELECTION_MAX);
+
         loop {
             let ask = |node| async move { (node, self.forwarder().ask_node(node, request.clone()).await) };
             let mut answers: FuturesUnordered<_> = self.context.connected().into_iter().map(ask).collect();
@@ -55,6 +58,7 @@ impl Records<'_> {
                     return found;
                 }
             }
+
             if has_waited || effects.has_passed(deadline) || self.context.is_stopping() {
                 return found;
             }
@@ -73,33 +77,40 @@ impl Records<'_> {
         let first = only.unwrap_or_default();
         let count = self.readable_partitions(LogId { generation, partition: first })?;
         let handle = self.context.open()?;
-        let (catalogue, mut groups) = (handle.catalogue(), BTreeMap::<GroupId, Vec<LogId>>::new());
+        let catalogue = handle.catalogue();
+        let mut groups = BTreeMap::<GroupId, Vec<LogId>>::new();
         for partition in (first.get()..).take(only.map_or(count, |_| 1)).map(Partition) {
             let log = LogId { generation, partition };
             groups.entry(place::current_group(handle, &catalogue, log)?).or_default().push(log);
         }
+
         if only.is_some() {
             groups.keys().try_for_each(|group| self.context.check_leads(handle, *group))?;
         }
+
         groups.retain(|group, _| self.context.check_leads(handle, *group).is_ok());
         // A reader that waits at the end of the logs scans nothing, but uses the channel.
         handle.note_use(generation);
+
         let deadline = self.context.effects().after(GROUP_WAIT_MAX);
         let of_group = |(group, logs): (GroupId, Vec<LogId>)| {
             self.context.effects().by(deadline, async move {
                 if confirms {
                     place::read_barrier(handle, group, GROUP_WAIT_MAX).await.ok()?;
                 }
+
                 let mut found = Vec::new();
                 for log in logs {
                     let (reader, _) = self.context.reader(log, false).await.ok()?;
                     place::check_stays(handle, group, log).ok()?;
-                    let (start, stable) = (self.start_of(&reader).ok()?, reader.stable_end());
+                    let start = self.start_of(&reader).ok()?;
+                    let stable = reader.stable_end();
                     found.push(LogBounds { partition: log.partition, start, stable, end: reader.end() });
                 }
                 Some(found)
             })
         };
+
         Ok(join_all(groups.into_iter().map(of_group))
             .await
             .into_iter()

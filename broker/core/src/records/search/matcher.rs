@@ -71,6 +71,7 @@ impl Matcher {
         if !has_time_and_headers(filter, record) {
             return Match::No;
         }
+
         let mut by_key = Match::Yes;
         if let Some(key) = filter.key.as_deref()
             && record.key != Some(key)
@@ -81,10 +82,12 @@ impl Matcher {
                 Some(Decoded::Json { .. }) | None => return Match::No,
             }
         }
+
         let Some(text) = text else { return by_key };
         if record.key.into_iter().chain(record.value).any(|bytes| text.find(bytes).is_some()) {
             return by_key;
         }
+
         let mut by_text = Match::No;
         for part in [RecordPart::Value, RecordPart::Key] {
             match decode(decoder, part, record).await {
@@ -116,6 +119,7 @@ impl Matcher {
                 decoded
             }
         };
+
         found.key = decode(&mut self.decoder, RecordPart::Key, record).await.map(&mut limited);
         found.value = decode(&mut self.decoder, RecordPart::Value, record).await.map(limited);
         found
@@ -164,13 +168,17 @@ fn copy(record: BorrowedRecord<'_>, bytes_max: usize) -> BrowsedRecord {
     let is_whole = length(record.key) + length(record.value) + of_headers <= bytes_max;
     let (share, headers_max) =
         if is_whole { (usize::MAX, usize::MAX) } else { (bytes_max.min(MIB), HEADERS_MAX) };
-    let (mut headers, mut left) = (Vec::new(), share / 4);
+    let mut headers = Vec::new();
+    let mut left = share / 4;
+
     for (name, value) in record.headers().take(headers_max) {
         let Some(room) = left.checked_sub(HEADER_OVERHEAD) else { break };
-        let (name, value) = (excerpt(name, room / 2), value.map(|value| excerpt(value, room / 2)));
+        let name = excerpt(name, room / 2);
+        let value = value.map(|value| excerpt(value, room / 2));
         left = room - name.bytes.len() - value.as_ref().map_or(0, |value| value.bytes.len());
         headers.push((name, value));
     }
+
     BrowsedRecord {
         offset: record.offset,
         time: record.timestamp,

@@ -67,7 +67,8 @@ impl Source {
             Some(ScanItem::Gap(gap)) => (gap.start..gap.end, self.next),
             None => (rest.clone(), if rest.is_empty() { NextTime::Unknown } else { next }),
         };
-        (self.rest, self.next) = (if backward { rest.start..item.end } else { item.start..rest.end }, next);
+        self.rest = if backward { rest.start..item.end } else { item.start..rest.end };
+        self.next = next;
     }
 }
 
@@ -95,6 +96,7 @@ impl<'a> Merge<'a> {
         let added = (search.position.is_some() && search.partition.is_none() && !may_be_older)
             .then(|| Remainder { end: search.backward.then_some(Offset::ZERO), ..Offset::ZERO.into() });
         position.partitions.resize(bounds.len(), added);
+
         let mut merge = Self {
             search,
             sources: Vec::new(),
@@ -109,6 +111,7 @@ impl<'a> Merge<'a> {
             unavailable: Vec::new(),
             reason: None,
         };
+
         for (partition, bounds) in (0..).map(Partition).zip(bounds) {
             merge.page.ends.push(bounds.map(|(_, bounds)| visible_end(search, bounds)));
             let is_wanted = search.partition.is_none_or(|only| only == partition);
@@ -122,8 +125,8 @@ impl<'a> Merge<'a> {
     }
 
     fn open(&mut self, partition: Partition, bounds: Option<(NodeId, LogBounds)>) -> Option<Source> {
-        let (search, known) =
-            (self.search, self.page.position.partitions.get(index(partition)).copied().flatten());
+        let search = self.search;
+        let known = self.page.position.partitions.get(index(partition)).copied().flatten();
         let fixed_end = known.and_then(|rest| rest.end).filter(|_| search.backward || !search.follows);
         let Some((node, bounds)) = bounds else {
             self.page.position.lacks_leader = true;
@@ -132,6 +135,7 @@ impl<'a> Merge<'a> {
             }
             return None;
         };
+
         let visible = visible_end(search, bounds);
         let Remainder { start, next, .. } = known.unwrap_or_else(|| match search.start {
             SearchStart::Earliest => bounds.start.into(),
@@ -139,6 +143,7 @@ impl<'a> Merge<'a> {
             SearchStart::Offset(offset) => offset.into(),
         });
         let end = fixed_end.unwrap_or(visible).max(start);
+
         if end > bounds.end {
             let log = LogId { generation: search.generation, partition };
             let error =
@@ -147,6 +152,7 @@ impl<'a> Merge<'a> {
             self.unavailable.push(partition);
             return None;
         }
+
         self.page.held = self.page.held.saturating_add(bounds.end.get().saturating_sub(visible.get()));
         Some(Source {
             node,
@@ -163,7 +169,9 @@ impl<'a> Merge<'a> {
         if self.is_full || self.waiting_bytes >= WAITING_BYTES_MAX {
             return Vec::new();
         }
-        let (search, wanted) = (self.search, narrow(self.search.count.into()) - self.page.records.len());
+
+        let search = self.search;
+        let wanted = narrow(self.search.count.into()) - self.page.records.len();
         let scan = |&(_, partition): &(i128, Partition)| {
             let source =
                 self.sources.get(index(partition))?.as_ref().filter(|source| source.items.is_empty())?;
@@ -199,8 +207,8 @@ impl<'a> Merge<'a> {
                         source.next = NextTime::Unknown;
                     }
                     self.waiting_bytes += items.iter().map(ScanItem::size).sum::<usize>();
-                    (source.items, source.after) =
-                        (items.into(), (rest, time.map_or(source.next, NextTime::Near)));
+                    source.items = items.into();
+                    source.after = (rest, time.map_or(source.next, NextTime::Near));
                     source.scans += 1;
                     self.enqueue(partition);
                 }
@@ -218,13 +226,15 @@ impl<'a> Merge<'a> {
     }
 
     fn take_item(&mut self) -> Option<()> {
-        let (&(_, partition), bytes_max) = (self.order.first()?, self.bytes_max());
+        let &(_, partition) = self.order.first()?;
+        let bytes_max = self.bytes_max();
         let items = &mut self.sources.get_mut(index(partition))?.as_mut()?.items;
         let size = items.front()?.size();
         if self.page_bytes > 0 && self.page_bytes + size > bytes_max {
             self.is_full = true;
             return None;
         }
+
         match items.pop_front()? {
             ScanItem::Record(found) => self.page.records.push(*found),
             ScanItem::Gap(gap) => {
@@ -232,7 +242,9 @@ impl<'a> Merge<'a> {
                 self.page.gaps.push(gap);
             }
         }
-        (self.page_bytes, self.waiting_bytes) = (self.page_bytes + size, self.waiting_bytes - size);
+
+        self.page_bytes = self.page_bytes + size;
+        self.waiting_bytes = self.waiting_bytes - size;
         self.is_full =
             self.page.records.len() >= narrow(self.search.count.into()) || self.page.gaps.len() >= GAPS_MAX;
         self.order.pop_first();
@@ -243,7 +255,8 @@ impl<'a> Merge<'a> {
     /// Advances a source that is not in the order, and puts it back.
     fn enqueue(&mut self, partition: Partition) {
         let Some(Some(source)) = self.sources.get_mut(index(partition)) else { return };
-        let (before, examined) = (source.left(), &mut self.page.position.examined);
+        let before = source.left();
+        let examined = &mut self.page.position.examined;
         source.advance(self.search.backward);
         *examined = examined.saturating_add(before.saturating_sub(source.left()));
         if source.left() > 0 {
@@ -262,6 +275,7 @@ impl<'a> Merge<'a> {
                 NextTime::Unknown | NextTime::Near(_) => page.left = page.left.saturating_add(source.left()),
             }
         }
+
         partitions.sort_unstable();
         let reason = reason.unwrap_or_else(|| ErrorText::of(&SearchError::NoAnswer));
         page.unavailable = (!partitions.is_empty()).then_some(UnavailablePartitions { partitions, reason });

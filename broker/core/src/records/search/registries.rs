@@ -23,6 +23,7 @@ impl Records<'_> {
         if !depends_on_schemas(&search.filter) || self.shared.schemas.lock().is_some() {
             return BTreeSet::new();
         }
+
         // This step scans nothing, and waits for neither a quorum nor an election.
         let request = &typed::search_step(Search {
             partition: Some(search.partition.unwrap_or_default()),
@@ -31,12 +32,15 @@ impl Records<'_> {
             position: Some(SearchPosition { lacks_leader: true, ..SearchPosition::default() }),
             ..Search::of(search.generation)
         });
+
         let ask = |node| async move {
             let asked = Box::pin(self.forwarder().ask_at_once(node, request.clone()));
             (node, self.context.effects().timeout(ANSWER_WAIT_MAX, asked).await)
         };
-        let (mut others, mut nodes) = (self.context.connected(), BTreeSet::from([self.context.node()]));
+        let mut others = self.context.connected();
+        let mut nodes = BTreeSet::from([self.context.node()]);
         others.remove(&self.context.node());
+
         for (node, answer) in join_all(others.into_iter().map(ask)).await {
             let Ok(Ok(page)) = answer else { continue };
             if page.has_schemas {

@@ -50,9 +50,12 @@ const CLOCK_EVERY: usize = 32;
 impl Records<'_> {
     /// Examines at least one offset, or fails. It ends before offsets that it cannot read, and the next scan reports them.
     pub(crate) async fn scan(self, scan: Scan) -> Result<Scanned, BrokerError> {
-        let (log, asked, effects) = (scan.log, scan.offsets.clone(), self.context.effects());
+        let log = scan.log;
+        let asked = scan.offsets.clone();
+        let effects = self.context.effects();
         self.context.check_log(Operation::Read, log)?;
         matcher::check(&scan.filter)?;
+
         let local_start = self.context.reader(log, false).await?.0.start();
         let rest = Box::pin(self.first_in_time(&scan)).await?..asked.end;
         let turn = self.context.turn(&self.shared.scans, self.context.deadline()).await;
@@ -67,10 +70,12 @@ impl Records<'_> {
             deadline: effects.after(TIME_MAX),
             scan,
         });
+
         for round in 0..READS_MAX {
             if scanner.is_over() {
                 break;
             }
+
             let from = scanner.next_read(local_start);
             let bytes_max = if round == 0 { FIRST_READ_BYTES } else { READ_BYTES };
             let result = match Box::pin(self.read_for(&scanner.scan, from, bytes_max)).await {
@@ -86,12 +91,14 @@ impl Records<'_> {
                 }
                 Err(error) => scanner.skip(from, error),
             };
+
             match result {
                 Err(error) if scanner.found.rest == asked => return Err(error),
                 Err(_) => break,
                 Ok(()) => {}
             }
         }
+
         if scanner.found.rest == asked && !asked.is_empty() {
             return Err(not_ready!("the next batch of log {log}"));
         }
@@ -106,6 +113,7 @@ impl Records<'_> {
         let known_end = reader.end();
         let found =
             self.record_at_time(scan.log, false, since).await?.map_or(known_end, |(offset, _)| offset);
+
         // The lookup says nothing about removed and damaged records.
         let unknown =
             reader.damage().into_iter().chain(std::iter::once(Offset::ZERO..self.start_of(&reader)?));
@@ -182,13 +190,15 @@ impl Scanner {
 
     /// Gaps with the same error code and no match between them become one.
     fn push_gap(&mut self, offsets: &Range<Offset>, error: ErrorText) {
-        let (start, end) = (offsets.start.max(self.found.rest.start), offsets.end.min(self.found.rest.end));
+        let start = offsets.start.max(self.found.rest.start);
+        let end = offsets.end.min(self.found.rest.end);
         let count = end.get().saturating_sub(start.get());
         let ErrorText { code, message: reason } = error;
         match self.found.items.last_mut() {
             Some(ScanItem::Gap(last)) if last.code == code => {
-                (last.start, last.end, last.count) =
-                    (last.start.min(start), last.end.max(end), last.count + count);
+                last.start = last.start.min(start);
+                last.end = last.end.max(end);
+                last.count = last.count + count;
                 self.pass(offsets);
             }
             _ => {
@@ -223,7 +233,8 @@ impl Scanner {
 
     /// Examines the batches of a read at `from`, as far as the limits allow.
     async fn add(&mut self, from: Offset, fetched: Fetched) -> Result<(), BrokerError> {
-        let (Fetched { mut batches, next_offset, .. }, end) = (fetched, self.found.rest.end);
+        let Fetched { mut batches, next_offset, .. } = fetched;
+        let end = self.found.rest.end;
         batches.retain(|batch| range_of(batch).is_none_or(|(first, _)| first < end));
         if self.scan.backward {
             if next_offset < end {
@@ -236,6 +247,7 @@ impl Scanner {
             }
             batches.reverse();
         }
+
         for bytes in batches {
             let (first, after) = range_of(&bytes).unwrap_or((from, next_offset));
             if let Err(reason) = self.add_batch(bytes, first..after).await {
@@ -250,6 +262,7 @@ impl Scanner {
                 return Ok(());
             }
         }
+
         // Offsets around the batches may have no records.
         self.pass(&(from..next_offset));
         Ok(())
@@ -258,7 +271,8 @@ impl Scanner {
     /// Passes all `offsets` of the batch, or ends the scan.
     async fn add_batch(&mut self, bytes: Bytes, offsets: Range<Offset>) -> Result<(), String> {
         let batch = AnyBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
-        let (mut work, newest) = (batch.bytes().len(), batch.max_timestamp());
+        let mut work = batch.bytes().len();
+        let newest = batch.max_timestamp();
         let has_records = !batch.is_control() && batch.count() > 0;
         if has_records {
             self.found.time = Some(newest);
@@ -280,6 +294,7 @@ impl Scanner {
                 }
             }
         }
+
         self.pass(&offsets);
         self.work_left = self.work_left.saturating_sub(work);
         Ok(())

@@ -21,13 +21,16 @@ impl Jobs {
 
     /// Puts the queue back to the moment at which the target had the first letter, and the leader did not know that yet.
     async fn forget_first_letter(&self) {
-        let (handle, mut stored) = (self.node.handle(), self.stored());
+        let handle = self.node.handle();
+        let mut stored = self.stored();
         let state = RecordState::Dead(Failure::Rejected);
         let dead =
             Unfinished { state, deliveries: 1, failures: 1, is_suspect: false, batch_max: None, copy: None };
         stored.set(Offset(0), Some(dead));
+
         let outbox = Some(Outbox { sequence: 0, offsets: vec![Offset(0)], ..stored.outbox.take().unwrap() });
-        let (revision, dead_letters) = (stored.revision, [(Offset(0), None)].into());
+        let revision = stored.revision;
+        let dead_letters = [(Offset(0), None)].into();
         let change = Box::new(QueueChange { revision, outbox, dead_letters, ..stored.into_change() });
         let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();
         let command = QueueCommand::Change { key: QueueKey { log: self.log, queue }, change };
@@ -36,10 +39,8 @@ impl Jobs {
     }
 
     async fn take_records(&self) -> Vec<Record> {
-        let (queues, limits) = (
-            self.broker.queues(),
-            TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false },
-        );
+        let queues = self.broker.queues();
+        let limits = TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
         let taken = queues
             .take(NAME, &worker(2), &[self.log], limits, queues.pending(), &mut Counted::default())
             .await;
@@ -52,6 +53,7 @@ async fn a_letter_has_the_report_of_its_worker_also_after_a_failover() {
     let mut jobs = Jobs::start(&[LETTERS]).await;
     jobs.append_plain(1).await;
     jobs.take(&worker(1), 1).await;
+
     let report = FailureReport {
         message: "exit: 65".to_owned(),
         exit_code: Some(65),
@@ -75,6 +77,7 @@ async fn a_report_whose_message_is_the_marker_of_encrypted_reports_is_kept() {
     create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(1).await;
     jobs.take(&worker(1), 1).await;
+
     let report = FailureReport {
         message: "\0encrypted".to_owned(),
         exit_code: None,
@@ -97,6 +100,7 @@ async fn each_dead_letter_is_retried_or_discarded_once() {
     assert_eq!(jobs.settle(&[0], Discard).await.done, [Offset(0)]);
     assert_eq!(jobs.settle(&[0, 1], Retry).await.done, [Offset(1)]);
     assert_eq!(jobs.take(&worker(2), 9).await, [(1, 1)]);
+
     jobs.acknowledge(&worker(2), 1, 1, Accept).await.unwrap();
     assert_eq!(jobs.settle(&[0, 1], Retry).await, Settled::default());
     let info = jobs.until(|_| true).await;
@@ -111,17 +115,17 @@ async fn a_large_job_is_retried_from_its_letter_after_its_log_has_lost_it() {
         Jobs::with(LIMITS, &[("retention.finished", "true"), ("max.message.bytes", "6000000")], &[LETTERS])
             .await;
     create(&jobs.broker, "letters", &[]).await;
-    let (mut builder, value) = (
-        BatchBuilder::new(
-            Codec::None,
-            BuilderLimits { batch_bytes_max: 6_000_000, ..BuilderLimits::default() },
-        ),
-        vec![7; 5_000_000],
+
+    let mut builder = BatchBuilder::new(
+        Codec::None,
+        BuilderLimits { batch_bytes_max: 6_000_000, ..BuilderLimits::default() },
     );
+    let value = vec![7; 5_000_000];
     assert_eq!(
         builder.push(TimestampMs(17), Some(b"key"), Some(&value), &[(b"trace", Some(b"1"))]),
         Ok(Pushed::Taken)
     );
+
     jobs.broker.records().produce(jobs.log, builder.build(None).unwrap().into_bytes()).await.unwrap();
     let original = jobs.take_records().await;
     for _ in 0..2 {
@@ -178,6 +182,7 @@ async fn a_reset_waits_for_a_retried_record_that_only_its_letter_has() {
     jobs.until(|info| info.dead_letters == 1).await;
     jobs.broker.channels().trim(jobs.log, Offset(1)).await.unwrap();
     jobs.settle(&[0], Retry).await;
+
     let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
     let reset =
         QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(jobs.log, Offset(0))]) };
@@ -194,9 +199,12 @@ async fn a_reset_waits_for_given_up_records_that_compaction_may_remove() {
     jobs.append_plain(2).await;
     jobs.reject(0, 1).await;
     jobs.until(|info| info.dead_letters == 2).await;
-    let (handle, goal) = (jobs.node.handle(), CompactionGoal { keys: Offset(1), tombstones: Offset::ZERO });
+
+    let handle = jobs.node.handle();
+    let goal = CompactionGoal { keys: Offset(1), tombstones: Offset::ZERO };
     let compact = Command::Log { log: jobs.log, command: LogCommand::Compact { goal } };
     handle.submit(GROUP, compact, TIMEOUT).await.unwrap();
+
     let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();
     let reset = || {
         let step = QueueStep::Reset(vec![(jobs.log, Offset(0))]);

@@ -23,9 +23,12 @@ impl Jobs {
 
     /// A new group begins at `start`, and accepts the records that it gets.
     async fn work_as(&self, group: &str, filter: &str, start: u64) {
-        let (queues, log, worker) = (self.broker.queues(), self.log, worker(9));
+        let queues = self.broker.queues();
+        let log = self.log;
+        let worker = worker(9);
         queues.configure(group, [(FILTER.to_owned(), Some(filter.to_owned()))].into(), false).await.unwrap();
         queues.subscribe(group, "jobs", vec![(log, Offset(start))]).await.unwrap();
+
         let limits = TakeLimits { records_max: 100, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
         let taken =
             queues.take(group, &worker, &[log], limits, queues.pending(), &mut Counted::default()).await;
@@ -45,9 +48,11 @@ async fn skipped_records_need_no_worker_and_no_space_and_hold_no_key_back() {
     for wrong in ["type", "=a", "type=", "type=a,,b"] {
         assert!(jobs.configure(&[(FILTER, wrong)]).await.is_err(), "{wrong}");
     }
+
     for _ in 0..14 {
         jobs.append_types(&"x".repeat(5_000), None).await;
     }
+
     jobs.append_types("bA", None).await;
     jobs.append_plain(1).await;
     assert_eq!(jobs.take(&worker(1), 1).await, [(70_000, 1)]);
@@ -63,6 +68,7 @@ async fn delayed_records_and_dead_letters_stay_jobs_under_a_new_filter_and_skipp
     jobs.acknowledge(&worker(1), 0, 0, Reject).await.unwrap();
     jobs.append_types("aba", Some(jobs.node.handle().append_time().get() + 3_000)).await;
     jobs.until(|info| info.dead_letters == 1).await;
+
     let mut taken = jobs.take_within(&worker(1), 10, Duration::ZERO).await;
     assert_eq!(jobs.until(|info| info.ready == 0).await.skipped, 1);
 
@@ -75,6 +81,7 @@ async fn delayed_records_and_dead_letters_stay_jobs_under_a_new_filter_and_skipp
         assert!(!more.is_empty(), "{taken:?}");
         taken.extend(more);
     }
+
     taken.sort_unstable();
     assert_eq!(taken, [(0, 1), (1, 1), (3, 1), (5, 1)]);
     assert_eq!(jobs.until(|info| info.delayed == 0).await.skipped, 2);
@@ -95,6 +102,7 @@ async fn only_a_group_that_has_finished_a_skipped_record_releases_it() {
     for group in [NAME, "late"] {
         Box::pin(jobs.broker.queues().reset(group, vec![(jobs.log, Offset(4))])).await.unwrap();
     }
+
     jobs.fail_over();
     jobs.until_unclaimed(1).await;
     let found = finding(&jobs.broker, FindingKind::UnclaimedRecords).await;

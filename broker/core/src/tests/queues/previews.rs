@@ -50,6 +50,7 @@ async fn a_shorter_age_cuts_between_the_older_and_the_younger_records_of_a_segme
     let jobs = Jobs::start(&[]).await;
     let handle = jobs.node.handle();
     jobs.append_plain(3).await;
+
     let first = handle.append_time().get();
     let is_later =
         async || if handle.append_time().get() > first + 500 { Ok(()) } else { Err(String::new()) };
@@ -75,6 +76,7 @@ async fn a_shorter_default_names_the_delayed_records_that_expire_before_their_ti
     let after = |hours: i64| ("key", Some((now + hours * HOUR_MS).to_string()));
     jobs.append([after(1), after(5), after(9)]).await.unwrap();
     assert!(jobs.is_empty().await);
+
     jobs.until(|info| info.delayed == 3).await;
     jobs.append([after(7)]).await.unwrap();
     let age = |hours: i64| setting("*", "retention.ms", &(hours * HOUR_MS).to_string());
@@ -82,6 +84,7 @@ async fn a_shorter_default_names_the_delayed_records_that_expire_before_their_ti
     let found = losses(&jobs.broker, age(2)).await;
     assert_eq!(found, [("jobs".to_owned(), Losses { stored: 4, delayed: 3, ..Losses::default() })]);
     assert_eq!(losses(&jobs.broker, age(10)).await, []);
+
     let found = losses(&jobs.broker, setting("j*", "retention.records", "2")).await;
     assert_eq!(
         found,
@@ -110,6 +113,7 @@ async fn a_preview_needs_the_permission_of_the_change_and_names_only_visible_cha
     let change = setting("*", "retention.records", "1");
     let growth =
         ProposedChange { channel: "jobs".to_owned(), partitions: Some(2), ..ProposedChange::default() };
+
     for request in [
         UsageRequest::Preview(Box::new(change.clone())),
         UsageRequest::Preview(Box::new(growth)),

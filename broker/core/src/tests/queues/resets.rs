@@ -12,8 +12,10 @@ use super::*;
 #[tokio::test]
 async fn a_reset_that_fails_after_its_first_queue_says_so() {
     let mut jobs = Jobs::start(&[]).await;
-    let (broker, first) = (Arc::clone(&jobs.broker), jobs.log);
+    let broker = Arc::clone(&jobs.broker);
+    let first = jobs.log;
     jobs.append_plain(1).await;
+
     let second = create(&broker, "more", &[]).await;
     broker.queues().subscribe(NAME, "more", Vec::new()).await.unwrap();
     jobs.log = second;
@@ -27,6 +29,7 @@ async fn a_reset_that_fails_after_its_first_queue_says_so() {
         if jobs.stored().progress.next == Offset(1) {
             return Poll::Ready(());
         }
+
         let polled = reset.as_mut().poll(context);
         assert!(polled.is_pending(), "{polled:?}");
         Poll::Pending

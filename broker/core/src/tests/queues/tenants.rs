@@ -66,6 +66,7 @@ async fn letters_wait_while_their_principal_lacks_a_permission() {
         change_access(&jobs.broker, AccessRequest::Withdraw(acl("user:eve", operation, resource))).await;
         jobs.append_plain(1).await;
         jobs.reject(0, 0).await;
+
         let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
         assert!(waiting.trouble.unwrap().contains(&format!("user:eve, which lacks `{operation}`")));
         assert_eq!(jobs.letters(letters).await, []);
@@ -87,6 +88,7 @@ async fn a_letter_exceeds_the_limit_of_a_channel_that_its_principal_may_create()
         configure(&eve, &[LETTERS]).await.unwrap();
         jobs.broker.records().produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
         jobs.reject(0, 0).await;
+
         let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
         assert!(waiting.trouble.unwrap().contains("does not fit"));
 
@@ -104,6 +106,7 @@ async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues
     for _ in 0..8 {
         jobs.append_plain(8_192).await;
     }
+
     let mut full = Queue::at(Offset(65_536), TimestampMs::ZERO);
     let waiting = Unfinished {
         state: RecordState::Waiting(NEVER),
@@ -113,6 +116,7 @@ async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues
         batch_max: None,
         copy: None,
     };
+
     (0..65_536).for_each(|offset| _ = full.set(Offset(offset), Some(waiting)));
     let full = full.into_change().to_bytes();
     for number in 0..9 {
@@ -126,6 +130,7 @@ async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues
                 .unwrap();
         }
     }
+
     let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
     let taken = eve
         .queues()
@@ -143,6 +148,7 @@ async fn a_reset_that_forgets_dead_letters_needs_the_permission_to_discard_them(
     jobs.append_plain(1).await;
     jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
+
     let reset = async |to: u64| {
         once_ready(async || eve.queues().reset(NAME, vec![(jobs.log, Offset(to))]).await).await
     };

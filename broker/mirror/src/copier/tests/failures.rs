@@ -21,7 +21,9 @@ fn unknown_control() -> Vec<u8> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     assert_eq!(builder.push(TimestampMs(0), Some(&[0, 0, 0, 9]), Some(&[0; 6]), &[]), Ok(Pushed::Taken));
     let mut bytes = builder.build(None).unwrap().into_bytes().to_vec();
-    (bytes[7], bytes[22]) = (1, 48);
+    bytes[7] = 1;
+    bytes[22] = 48;
+
     let Err(tidelog_wire::batch::BatchError::Crc { found, .. }) =
         Batch::parse(bytes.clone().into(), BatchLimits::CAP)
     else {
@@ -43,12 +45,14 @@ async fn a_bad_batch_halts_only_its_partition_and_is_never_skipped() {
         ("control", "neither a commit nor an abort", |batch| *batch = unknown_control()),
         ("frame", "too many bytes", |batch| batch.resize(200_000, 0)),
     ];
+
     let fixture = Fixture::copying(&[], |script| {
         script.frame_bytes_max = Some(100_000);
         script.log("healthy", 0).append(&["first"]);
         cases.iter().for_each(|(topic, ..)| script.log(topic, 0).append(&["first"]));
     })
     .await;
+
     fixture.source.with(|script| {
         for (topic, _, damage) in cases {
             let log = script.log(topic, 0);
@@ -62,15 +66,19 @@ async fn a_bad_batch_halts_only_its_partition_and_is_never_skipped() {
     for (topic, text, _) in cases {
         fixture.halts(topic, text, 1).await;
     }
-    let (healthy, repaired) = (fixture.log("healthy", 0), fixture.log("crc", 0));
+
+    let healthy = fixture.log("healthy", 0);
+    let repaired = fixture.log("crc", 0);
     assert_eq!(fixture.marks(repaired).source_end, Offset(3), "a failover can state its loss");
 
     fixture.source.with(|script| {
         script.log("healthy", 0).append(&["second"]);
         script.log("crc", 0).start = 2;
     });
+
     let resume = Command::Mirrors(LogsCommand::Note { notes: vec![(repaired, CopyNote::Resume)] });
-    let (group, within) = (tidelog_broker::test_node::GROUP, tidelog_broker::test_node::TIMEOUT);
+    let group = tidelog_broker::test_node::GROUP;
+    let within = tidelog_broker::test_node::TIMEOUT;
     fixture.mirrors.handle.submit(group, resume, within).await.unwrap();
     fixture
         .until("both copies", || {
@@ -92,6 +100,7 @@ async fn a_deleted_or_shorter_topic_and_another_cluster_halt_but_a_hidden_topic_
     });
     fixture.halts("deleted", "E2522", 2).await;
     fixture.halts("shorter", "E2521", 2).await;
+
     let hidden = fixture.log("hidden", 0);
     assert_eq!(fixture.marks(hidden).halt, None);
     assert!(fixture.progress(hidden).error.unwrap().message.contains("TOPIC_AUTHORIZATION_FAILED"));
@@ -109,6 +118,7 @@ async fn a_copy_continues_after_a_refused_login_a_new_leader_a_high_epoch_and_a_
             Some(SourceError::Login { name: NAME.to_owned(), cause: "wrong password".to_owned() });
         script.log("orders", 0).append(&["b"]);
     });
+
     let written_at = fixture.mirrors.broker.time();
     fixture
         .until("the error", || {
@@ -122,11 +132,13 @@ async fn a_copy_continues_after_a_refused_login_a_new_leader_a_high_epoch_and_a_
     for (leader, epoch) in [(1, 1), (1, 1_000_000_000)] {
         fixture.source.with(|script| {
             let log = script.log("orders", 0);
-            (log.leader, log.epoch) = (leader, epoch);
+            log.leader = leader;
+            log.epoch = epoch;
             log.append(&["c"]);
         });
         fixture.catches_up().await;
     }
+
     let lost =
         FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..FetchResponse::default() };
     let fetches = fixture.source.with(|script| {
@@ -142,6 +154,7 @@ async fn a_copy_continues_after_a_refused_login_a_new_leader_a_high_epoch_and_a_
         .await;
     fixture.source.with(|script| script.log("orders", 0).append(&["d"]));
     fixture.catches_up().await;
+
     let copied: Vec<_> =
         fixture.read(log, Isolation::Uncommitted).await.iter().map(|batch| batch.bytes().clone()).collect();
     assert!(fixture.source.with(|script| script.log("orders", 0).batches.values().eq(&copied)));
@@ -162,6 +175,7 @@ async fn the_log_start_follows_without_records_and_may_pass_the_end_of_the_copy(
     });
     fixture.catches_up().await;
     assert_eq!(fixture.bounds(fixture.log("open", 0)), Some([20, 21, 21]), "no transaction stays open");
+
     fixture
         .until("the event", || {
             format!("{:?}", fixture.mirrors.catalogue()).contains("deleted the offsets 17..20")
@@ -183,6 +197,7 @@ async fn idle_partitions_are_in_no_request_and_stay_complete_with_one_connection
             })
             .await;
     };
+
     stays_complete().await;
     fixture.source.with(|script| script.fetches.clear());
     stays_complete().await;
@@ -209,6 +224,7 @@ async fn a_log_that_stores_nothing_holds_two_answers_and_delays_no_other_one() {
             begins_alone: false,
         })
     });
+
     while quick.next().await.unwrap().answer.next < Offset(20) {}
     let furthest = fixture.source.with(|script| {
         let asked = script.fetches.iter().flat_map(|fetch| &fetch.topics).flat_map(|topic| &topic.partitions);
@@ -254,10 +270,12 @@ async fn another_broker_names_the_successor_of_a_deposed_leader() {
     fixture.source.with(|script| {
         // Its follower keeps asking for leaders, so the test need not wait for the regular question.
         script.topics.get_mut("hidden").unwrap().error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-        let (cluster_id, topics) = (script.cluster_id.clone(), script.topics.clone());
+        let cluster_id = script.cluster_id.clone();
+        let topics = script.topics.clone();
         script.cut_off = Some(Box::new(Script { cluster_id, topics, ..Script::default() }));
         let log = script.log("orders", 0);
-        (log.leader, log.epoch) = (1, 1);
+        log.leader = 1;
+        log.epoch = 1;
         log.append(&["b"]);
     });
     fixture.catches_up().await;

@@ -47,7 +47,8 @@ async fn lines(fixture: &Fixture, topic: &str, partition: usize) -> Vec<Value> {
         let state = if visible.contains(record) { "visible" } else { hidden };
         let headers: Vec<_> =
             record.headers.iter().map(|one| (text(&one.key), one.value.as_ref().map(text))).collect();
-        let (key, value) = (record.key.as_ref().map(text), record.value.as_ref().map(text));
+        let key = record.key.as_ref().map(text);
+        let value = record.value.as_ref().map(text);
         json!([topic, partition, record.offset, state, record.timestamp, key, value, headers])
     };
     records(fixture.read(log, Isolation::Uncommitted).await).iter().map(line).collect()
@@ -63,6 +64,7 @@ async fn check_all(fixture: &Fixture) {
         let own: Vec<_> =
             expected.iter().filter(|line| line[0] == topic && line[1] == partition).cloned().collect();
         assert_eq!(lines(fixture, topic, partition).await, own);
+
         let source = fixture.source.with(|script| script.log(topic, partition).batches.clone());
         for batch in fixture.read(log, Isolation::Uncommitted).await {
             let is_data = batch.count() > 0 && !batch.is_control();
@@ -85,6 +87,7 @@ fn check_epochs_and_transactions(fixture: &Fixture) {
         let (found, end) = reader("m-plain").epoch_end(LeaderEpoch(epoch));
         assert_eq!((found.get(), end.get().cast_signed()), epoch_end(name));
     }
+
     // Neither side has records of epoch 9. Only for Kafka is it a future one, because a copy has a higher epoch of its own.
     assert_eq!(
         (epoch_end("epoch-end-9"), reader("m-plain").epoch_end(LeaderEpoch(9)).0.get()),
@@ -98,6 +101,7 @@ fn check_epochs_and_transactions(fixture: &Fixture) {
     let producers = kafka.topics[0].partitions[0].active_producers.iter();
     let firsts = producers.map(|one| (one.producer_id, one.current_txn_start_offset));
     assert_eq!(open, Vec::from_iter(firsts.filter(|(_, first)| *first >= 0)));
+
     let Response::ListTransactions(kafka) = recorded("list-transactions") else { panic!() };
     let ongoing = kafka.transaction_states.iter().filter(|one| one.transaction_state == "Ongoing");
     assert!(ongoing.map(|one| one.producer_id).eq(open.iter().map(|(id, _)| *id)));
@@ -136,7 +140,8 @@ async fn a_source_without_ids_epochs_and_sessions_gives_the_same_copy_in_fetches
         script.is_old = true;
         replay_all(script);
         for log in script.topics.values_mut().flat_map(|topic| &mut topic.logs).filter(|log| log.end < 200) {
-            let (mut from, mut data) = (log.start, log.answers[&(log.start, false)].clone());
+            let mut from = log.start;
+            let mut data = log.answers[&(log.start, false)].clone();
             for (last, batch) in &log.batches {
                 data.records.0 = vec![batch.clone()];
                 log.answers.insert((std::mem::replace(&mut from, last + 1), false), data.clone());
@@ -172,6 +177,7 @@ async fn a_truncated_or_recreated_topic_halts_and_keeps_its_records() {
         script.log("again", 0).replay(5, "recreated-2-by-name");
         script.topics.get_mut("again").unwrap().id = ChannelUuid(2);
     });
+
     let (epoch, end) = epoch_end("truncated-2-epoch-end");
     fixture.halts("cut", &format!("epoch {epoch} ends at offset {end}"), 20).await;
     fixture.halts("again", "E2523", 5).await;
@@ -185,6 +191,7 @@ async fn the_last_batch_shows_the_same_at_a_source_without_ids_and_epochs() {
         script.log("again", 0).replay(0, "recreated-1-before");
     })
     .await;
+
     fixture
         .unnoticed(|script| {
             script.log("cut", 0).replay(19, "truncated-2-last-batch-again");
@@ -206,6 +213,7 @@ async fn a_copy_that_has_missed_a_compaction_is_unproven_and_halts_if_a_transact
             script.log("plain", 0).append(&["deleted", "later"]);
         })
         .await;
+
     fixture
         .unnoticed(|script| {
             for topic in ["missed", "plain"] {
@@ -217,6 +225,7 @@ async fn a_copy_that_has_missed_a_compaction_is_unproven_and_halts_if_a_transact
         .await;
     fixture.halts("missed", "E2525", 2).await;
     assert_eq!(fixture.bounds(fixture.log("missed", 0)), Some([0, 1, 2]), "the aborted record stays hidden");
+
     let plain = fixture.log("plain", 0);
     fixture.until("the copy", || fixture.bounds(plain) == Some([0, 16, 16])).await;
     assert!(fixture.marks(plain).unproven.is_some());
@@ -253,6 +262,7 @@ fn only_a_late_copy_doubts_missing_offsets_and_only_compaction_explains_them() {
         };
         answer.entry(&copy).map(|entry| entry.unwrap().is_unproven)
     };
+
     assert_eq!(is_unproven(2, false), Ok(false));
     assert_eq!(is_unproven(2, true), Err(Fault::OutcomeMissed { first: Offset(1), missing: Offset(2) }));
     assert_eq!(is_unproven(4, true), Ok(true), "the marker comes before the first missing offset");
@@ -271,6 +281,7 @@ fn the_last_batch_may_have_another_delete_horizon_at_another_replica() {
     let own = all.find(|batch| batch.count() > 0 && batch.header().attributes & 64 != 0).unwrap();
     let mut bytes = own.bytes().to_vec();
     bytes[34] ^= 1;
+
     let Err(BatchError::Crc { found, .. }) = AnyBatch::parse(bytes.clone().into(), BatchLimits::CAP) else {
         panic!()
     };
@@ -292,6 +303,7 @@ async fn a_client_finds_the_recorded_leaders_bounds_and_retention() {
         ("list-offsets-stable", Bound::Stable),
         ("list-offsets-latest", Bound::End),
     ];
+
     for (name, has_ids) in [("metadata-v9", false), ("metadata-v12", true)] {
         serve(name);
         let metadata = client.metadata(None).await.unwrap();
@@ -305,6 +317,7 @@ async fn a_client_finds_the_recorded_leaders_bounds_and_retention() {
             }
         }
     }
+
     // A topic shows the value of its broker, so the mirror need not ask for that.
     let number = async |name, kind, of: &str, key: &str| -> u64 {
         serve(name);
@@ -326,11 +339,13 @@ fn a_test_names_each_recording() {
         include_str!("../../sync/tests/rules.rs"),
         include_str!("../../verify/tests.rs"),
     );
+
     let files =
         std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/kafka-4.3/exchanges")).unwrap();
     let mut unused =
         Vec::from_iter(files.map(|file| file.unwrap().file_name().to_string_lossy().replace(".bin", "")));
     assert_eq!(unused.len(), 63);
+
     unused.retain(|name| !tests.contains(&format!("{name:?}")));
     for (topic, partition, offsets, _) in PARTITIONS {
         unused.retain(|name| offsets.iter().all(|at| *name != format!("fetch-{topic}-{partition}-at-{at}")));

@@ -21,8 +21,9 @@ impl Fixture {
     }
 
     fn list_job(&self, protocol_type: &str, state: &str) {
-        let (group_id, protocol_type, group_state) =
-            ("job".to_owned(), protocol_type.to_owned(), state.to_owned());
+        let group_id = "job".to_owned();
+        let protocol_type = protocol_type.to_owned();
+        let group_state = state.to_owned();
         let groups = vec![kafka::ListedGroup { group_id, protocol_type, group_state, ..Default::default() }];
         self.always(Response::ListGroups(kafka::ListGroupsResponse { groups, ..Default::default() }));
     }
@@ -76,12 +77,14 @@ async fn the_recorded_groups_get_their_offsets_and_an_open_transaction_prevents_
             script.log(topic, partition).replay(at, &format!("fetch-{topic}-{partition}-at-{at}"));
         });
     }
+
     fixture.always(recorded("describe-configs"));
     fixture.round().await;
     fixture.caught_up().await;
     fixture.always(recorded("list-groups"));
     fixture.always(recorded("offset-fetch"));
     assert_eq!(codes(&fixture.round().await.failures), NONE);
+
     for (group, expected) in [
         ("m-at-end", "80,0"),
         ("m-in-batch", "78note é 3"),
@@ -104,9 +107,11 @@ async fn the_recorded_groups_get_their_offsets_and_an_open_transaction_prevents_
 
 #[tokio::test]
 async fn an_offset_waits_for_the_output_that_was_written_before_it() {
-    let (fixture, ok) = (Fixture::with_pipeline().await, ErrorCode::NONE);
+    let fixture = Fixture::with_pipeline().await;
+    let ok = ErrorCode::NONE;
     fixture.list_job("consumer", "Stable");
     assert_eq!(fixture.job_after(2, ok).await, "2");
+
     let unavailable =
         kafka::PartitionData { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() };
     fixture.source.with(|script| {
@@ -115,6 +120,7 @@ async fn an_offset_waits_for_the_output_that_was_written_before_it() {
     });
     assert_eq!(fixture.job_after(7, ok).await, "2");
     assert_eq!(codes(&fixture.round().await.warnings), ["E2547"]);
+
     fixture.source.with(|script| script.log("m-out", 0).answers.clear());
     fixture.caught_up().await;
     assert_eq!(fixture.job_after(7, ok).await, "7");
@@ -130,7 +136,8 @@ async fn an_offset_waits_for_the_output_that_was_written_before_it() {
 
 #[tokio::test]
 async fn only_the_coordinator_of_the_source_ends_a_copied_commit_and_never_that_of_a_client() {
-    let (fixture, ok) = (Fixture::with_pipeline().await, ErrorCode::NONE);
+    let fixture = Fixture::with_pipeline().await;
+    let ok = ErrorCode::NONE;
     fixture.list_job("consumer", "Empty");
     assert_eq!(fixture.job_after(4, ok).await, "4");
     fixture.always(Response::ListGroups(kafka::ListGroupsResponse::default()));
@@ -141,7 +148,8 @@ async fn only_the_coordinator_of_the_source_ends_a_copied_commit_and_never_that_
 
     fixture.list_job("consumer", "Empty");
     assert_eq!(fixture.job_after(5, ok).await, "5");
-    let (name, offsets) = ("job".to_owned(), vec![(fixture.log("m-in", 0), Offset(5))]);
+    let name = "job".to_owned();
+    let offsets = vec![(fixture.log("m-in", 0), Offset(5))];
     Box::pin(
         fixture.mirrors.broker.consumer_groups().answer(ConsumerRequest::CommitOffsets { name, offsets }),
     )
@@ -150,7 +158,8 @@ async fn only_the_coordinator_of_the_source_ends_a_copied_commit_and_never_that_
     assert_eq!(fixture.job_after(-1, ok).await, "5");
     assert_eq!(fixture.job_after(8, ok).await, "5");
 
-    let (client, adopted) = (fixture.mirrors.client(NAME, None), ["m-in".to_owned()].into());
+    let client = fixture.mirrors.client(NAME, None);
+    let adopted = ["m-in".to_owned()].into();
     Box::pin(yield_commits(&fixture.mirrors, &client, &spec("m-*"), &adopted)).await.unwrap();
     assert_eq!(fixture.commits("job").await, "5");
     assert_eq!(fixture.job_after(9, ok).await, "9");
@@ -168,7 +177,8 @@ async fn only_the_coordinator_of_the_source_ends_a_copied_commit_and_never_that_
 async fn a_queue_gets_the_first_unfinished_offset_and_the_settings() {
     let fixture = Fixture::with_pipeline().await;
     fixture.list_job("share", "Stable");
-    let (limit, letters) = ("share.delivery.count.limit", tidelog_state::queues::DEAD_LETTERS);
+    let limit = "share.delivery.count.limit";
+    let letters = tidelog_state::queues::DEAD_LETTERS;
     for (start_offset, target, expected) in
         [(6, "payroll", (6, None)), (3, "m-out", (3, Some("m-out"))), (99, "", (10, Some("")))]
     {
@@ -185,11 +195,13 @@ async fn a_queue_gets_the_first_unfinished_offset_and_the_settings() {
             topics,
             ..Default::default()
         }];
+
         fixture.always(Response::DescribeShareGroupOffsets(kafka::DescribeShareGroupOffsetsResponse {
             throttle_time_ms: 0,
             groups,
         }));
         assert_eq!(fixture.round().await.failures, []);
+
         let start = fixture.mirrors.broker.queues().describe("job").await.unwrap().unwrap().queues[0].start;
         let settings = fixture.mirrors.catalogue().share_groups().get("job").unwrap().settings.clone();
         assert_eq!((start.get(), settings.get(letters).map(String::as_str)), expected);
@@ -232,16 +244,19 @@ async fn a_recorded_group_without_a_listed_state_has_no_members() {
 /// Regression: the offsets of a transaction were stored before its marker, so a failover aborted the output and skipped the input.
 #[tokio::test]
 async fn an_offset_waits_for_an_open_transaction_and_for_a_hidden_topic() {
-    let (fixture, ok) = (Fixture::with_pipeline().await, ErrorCode::NONE);
+    let fixture = Fixture::with_pipeline().await;
+    let ok = ErrorCode::NONE;
     fixture.source.with(|script| script.log("m-open", 0).replay(0, "fetch-m-open-0-at-0"));
     fixture.round().await;
     fixture.caught_up().await;
     fixture.list_job("consumer", "Stable");
     assert_eq!(fixture.job_after(7, ok).await, "");
     assert_eq!(codes(&fixture.round().await.warnings), ["E2547"]);
+
     fixture.source.with(|script| {
         let log = script.log("m-open", 0);
-        (log.start, log.end) = (30, 30);
+        log.start = 30;
+        log.end = 30;
     });
     fixture.caught_up().await;
     assert_eq!(fixture.job_after(7, ok).await, "7");
@@ -257,7 +272,8 @@ async fn an_offset_waits_for_an_open_transaction_and_for_a_hidden_topic() {
 #[tokio::test]
 async fn a_reader_may_neither_copy_nor_yield_commits() {
     let fixture = Fixture::with_pipeline().await;
-    let (broker, logs) = (&fixture.mirrors.broker, vec![fixture.log("m-in", 0)]);
+    let broker = &fixture.mirrors.broker;
+    let logs = vec![fixture.log("m-in", 0)];
     let bob = broker.serve_as(Principal::User("bob".to_owned()));
     for (operation, resource, is_allowed) in
         [("all", "group:*", false), ("all", "channel:*", false), ("alter", "cluster", true)]
@@ -296,6 +312,7 @@ async fn a_copied_offset_outlasts_a_younger_one_of_a_client() {
     let fixture = Fixture::with_pipeline().await;
     fixture.list_job("consumer", "Empty");
     assert_eq!(fixture.job_after(4, ErrorCode::NONE).await, "4");
+
     let own = ConsumerRequest::CommitOffsets {
         name: "own".to_owned(),
         offsets: vec![(fixture.log("m-in", 0), Offset(5))],
@@ -303,10 +320,11 @@ async fn a_copied_offset_outlasts_a_younger_one_of_a_client() {
     Box::pin(fixture.mirrors.broker.consumer_groups().answer(own)).await.unwrap();
 
     let limits = Limits { groups: GroupSettings { offsets_kept: Duration::ZERO, ..LIMITS.groups }, ..LIMITS };
-    let (handle, effects) =
-        (&fixture.mirrors.handle, Effects { clock: Arc::new(Hurried::default()), ..Effects::system() });
+    let handle = &fixture.mirrors.handle;
+    let effects = Effects { clock: Arc::new(Hurried::default()), ..Effects::system() };
     let hurried = Arc::new(Broker::new(NodeId(0), limits, BTreeSet::new(), handle.metrics(), effects));
     hurried.attach(handle.clone());
+
     let has =
         |name| handle.readers().consumer_groups(GROUP).unwrap().read(|state| state.group(name).is_some());
     fixture.until("the expiry", || !has("own")).await;

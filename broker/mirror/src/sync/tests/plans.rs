@@ -65,6 +65,7 @@ impl Fixture {
             groups: vec![listed],
             ..Default::default()
         }));
+
         let offset = kafka::OffsetFetchResponsePartition { committed_offset: 1, ..Default::default() };
         let topic = |name: &&str| kafka::OffsetFetchResponseTopic {
             name: (*name).to_owned(),
@@ -75,6 +76,7 @@ impl Fixture {
             topics: topics.iter().map(topic).collect(),
             ..Default::default()
         };
+
         self.always(Response::OffsetFetch(kafka::OffsetFetchResponse {
             groups: vec![group],
             ..Default::default()
@@ -161,6 +163,7 @@ async fn a_user_needs_a_login_and_its_permissions() {
     let fixture = Fixture::before_a_move().await;
     fixture.serve_passwords(&["bob", "root"]);
     fixture.serve_acls("allow bob read m-*; allow joe read m-in; allow CN=eve,O=Example read m-in");
+
     let plan = fixture.planned().await;
     assert_eq!(verdict(&plan, "bob"), "WillNotWork E2552");
     assert_eq!(verdict(&plan, "root"), "WillNotWork E2550 E2552", "it may be a super user");
@@ -201,6 +204,7 @@ async fn a_plan_names_what_is_not_copied_unless_the_source_has_none() {
         ..Default::default()
     }));
     fixture.serve_passwords(&[]);
+
     let plan = fixture.planned().await;
     assert_eq!(omitted(&plan, "quotas"), Some((Some(1), "user bob".to_owned())));
     assert_eq!([omitted(&plan, "passwords"), omitted(&plan, "super users")], [None, None]);

@@ -22,6 +22,7 @@ impl Fixture {
             script.cluster_id.clone_from(&cluster_id);
             script.log("m-in", 0).append(&["a"]);
         });
+
         let spec = Box::new(spec("m-*"));
         fixture.change(MirrorChange::Create { spec, cluster_id, paused: false, adopted: Vec::new() }).await;
         fixture.serve_protection(&[(ENCRYPTION_SETTING, "false")]);
@@ -61,6 +62,7 @@ async fn an_adopting_mirror_takes_over_the_allowances_that_its_source_has_too() 
     for rule in [acl("user:bob", "read,write", "channel:m-in"), acl("user:bob", "read", "channel:own")] {
         change_access(&fixture.mirrors.broker, AccessRequest::Allow(rule)).await;
     }
+
     fixture.serve_acls("allow bob read m-in; allow bob read own");
     let created =
         Box::pin(lifecycle::create(&fixture.mirrors, &fixture.mirrors.broker, NAME, spec("m-*"), true));
@@ -107,6 +109,7 @@ async fn missing_encryption_and_a_missing_revocation_are_differences() {
         (&format!("{REVOKED_SETTING_PREFIX}{id}"), "true"),
     ]);
     assert_eq!(fixture.unprotected(2).await, ["E2595"]);
+
     let revocation = Revocation { time: TimestampMs(1), note: String::new() };
     change_access(&fixture.mirrors.broker, AccessRequest::Revoke { id, revocation, force: true }).await;
     assert_eq!(fixture.unprotected(3).await, NONE);

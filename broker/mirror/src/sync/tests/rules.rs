@@ -40,6 +40,7 @@ fn parsed(acls: &str) -> Vec<kafka::DescribeAclsResource> {
             operation,
             permission_type,
         };
+
         kafka::DescribeAclsResource {
             resource_type,
             resource_name: name.to_owned(),
@@ -115,6 +116,7 @@ fn a_rule_opens_no_other_channel_and_outlasts_a_promotion() {
         let rules = translated(&scope, "allow bob read *; allow eve read m-own-a; allow eve read other");
         assert_eq!(texts(&rules), ["user:bob read channel:m-a"], "{pattern}");
     }
+
     let mut scope = Scope { spec: spec("m-*"), followed: names("m-a"), ..Scope::default() };
     scope.copied = translated(&scope, "allow bob write m-*; allow eve write m-b");
     scope.promoted = names("m-b");
@@ -127,9 +129,11 @@ fn a_rule_opens_no_other_channel_and_outlasts_a_promotion() {
 #[tokio::test]
 async fn the_recorded_acls_become_rules_and_those_of_operators_stay() {
     let fixture = Fixture::with_everything().await;
-    let (broker, rules) = (&fixture.mirrors.broker, || texts(fixture.mirrors.catalogue().acls()));
+    let broker = &fixture.mirrors.broker;
+    let rules = || texts(fixture.mirrors.catalogue().acls());
     change_access(broker, AccessRequest::Allow(acl("user:billing", "read", "channel:m-orders"))).await;
     fixture.always(recorded("describe-acls"));
+
     // One has a distinguished name, and one is about the cluster.
     assert_eq!(fixture.round().await.warnings.len(), 2);
     let expected = [
@@ -151,6 +155,7 @@ async fn the_recorded_acls_become_rules_and_those_of_operators_stay() {
     let Response::DescribeAcls(answer) = recorded("describe-acls") else { panic!() };
     let wanted = Scope::of(&catalogue, NAME, &spec("m-*"), "first").translate(&answer.resources).rules;
     assert_eq!(catalogue.rules_to_copy(NAME, &wanted), [], "a round proposes only differences");
+
     fixture.always(recorded("limited-describe-acls"));
     fixture.round().await;
     assert_eq!(rules(), expected[1..]);
@@ -222,9 +227,11 @@ async fn a_rule_that_an_operator_has_withdrawn_stays_away_and_is_only_a_remark()
 #[tokio::test]
 async fn a_rule_of_two_mirrors_ends_once_neither_has_it() {
     let fixture = Fixture::with_everything().await;
-    let (spec, cluster_id) = (Box::new(spec("x-*")), "second".to_owned());
+    let spec = Box::new(spec("x-*"));
+    let cluster_id = "second".to_owned();
     let create = MirrorChange::Create { spec, cluster_id, paused: true, adopted: Vec::new() };
     Box::pin(fixture.mirrors.broker.change_mirror("other", 0, create)).await.unwrap();
+
     for (mirror, operations, expected) in [
         (NAME, "read", "read"),
         ("other", "read", "read"),

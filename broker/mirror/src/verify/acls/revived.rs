@@ -47,6 +47,7 @@ impl<'a> Copies<'a> {
                 name: printable(worst.name),
                 here: worst.here,
             };
+
             match worst.is_certain {
                 true => found.problems.push(error),
                 false => found.remarks.push(error.to_string()),
@@ -103,6 +104,7 @@ impl Sides<'_> {
                 is_certain: true,
             });
         }
+
         // The mirror narrows rules for groups on purpose.
         let name = never_copied.first().filter(|_| allowance.kind == TOPIC)?;
         let is_certain = (self.is_tidelog || allowance.is_plain()) && !self.may_be_user_of_mirror(allowance);

@@ -121,7 +121,8 @@ impl ArchivedLogs {
     pub(super) fn compare(&self, log: LogId, StoredLog { segments, starts }: StoredLog, pieces: &PieceBytes) {
         let mut logs = locked(&self.logs);
         let Some(known) = logs.get_mut(&log) else { return };
-        (known.found, known.starts) = (segments.into_iter().collect(), starts);
+        known.found = segments.into_iter().collect();
+        known.starts = starts;
         known.copied.retain(|base, Copied { segment, bytes, .. }| {
             pieces.get(&(log, *base, segment.chain_end)) == Some(bytes) && known.found.remove(segment)
         });
@@ -248,7 +249,8 @@ mod tests {
     const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
 
     fn segment(base: u64, end: u64) -> ArchivedSegment {
-        let (base, end) = (Offset(base), Offset(end));
+        let base = Offset(base);
+        let end = Offset(end);
         ArchivedSegment { log: LOG, base, end, chain_start: Chain(base.get()), chain_end: Chain(end.get()) }
     }
 
@@ -262,11 +264,13 @@ mod tests {
 
     #[test]
     fn a_later_listing_shows_lost_manifests_and_pieces() {
-        let (archived, at) = (ArchivedLogs::default(), Duration::from_secs);
+        let archived = ArchivedLogs::default();
+        let at = Duration::from_secs;
         archived.learn(LOG, (Term(1), at(0)), stored(Vec::new()));
         for base in [0, 10, 20] {
             archived.add(copied(base, base + 10));
         }
+
         assert_eq!(archived.next_to_list(at(59), at(60), 2), []);
         assert_eq!(archived.next_to_list(at(60), at(60), 2), [LOG]);
         let pieces = [(0, 100), (10, 100), (20, 99)]
@@ -285,6 +289,7 @@ mod tests {
         archived.add(copied(0, 10));
         archived.add(copied(20, 30));
         assert_eq!((until(0), until(3), until(10)), (10, 10, 10));
+
         archived.add(copied(10, 20));
         assert_eq!((until(3), until(25), until(30)), (30, 30, 30));
         // Another leader may have removed segments, and the archive may have another history of these offsets.

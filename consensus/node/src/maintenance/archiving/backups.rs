@@ -47,7 +47,8 @@ impl Backups {
 
     /// Answers `requests`, and ends the steps whose tools have stopped asking. Dropping the future ends all steps.
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<BackupRequest>) {
-        let (clock, executor) = (self.uploader.node.clock(), self.uploader.node.executor());
+        let clock = self.uploader.node.clock();
+        let executor = self.uploader.node.executor();
         loop {
             let request = executor.timeout(self.uploader.config.pause, requests.recv()).await;
             let now = clock.now();
@@ -70,7 +71,8 @@ impl Backups {
         for ((_, group), Step { name, cause, progress, .. }) in abandoned {
             if let BackupProgress::Working { waits_for, .. } = &*progress.borrow() {
                 let reason = waits_for.as_ref().map(|reason| format!("; it waited for this: {reason}"));
-                let (name, reason) = (quoted(&name), reason.unwrap_or_default());
+                let name = quoted(&name);
+                let reason = reason.unwrap_or_default();
                 let text = format!("backup {name} was abandoned in raft group {group} on this node{reason}");
                 self.uploader.node.note_request(EventKind::Backup, cause, &text);
             }
@@ -93,6 +95,7 @@ impl Backups {
         if self.steps.len() >= STEPS_MAX {
             return None;
         }
+
         let (shown, progress) = watch::channel(BackupProgress::Working { segments: 0, waits_for: None });
         let name = step.name.clone();
         let saving = Saving::run(
@@ -103,6 +106,7 @@ impl Backups {
             cause.clone(),
             shown,
         );
+
         let task = self.uploader.node.executor().start(Box::pin(saving));
         self.steps.insert(key, Step { name, cause, progress: progress.clone(), asked_at, _task: task });
         Some(progress)

@@ -81,6 +81,7 @@ impl Tracker {
             if waiting.len() == WAITING_MAX || waiting.back().is_some_and(|(index, _)| index == applied) {
                 waiting.pop_back();
             }
+
             waiting.push_back((*applied, now));
             let Some(CopiedCheckpoint { at, time }) = *copied else { continue };
             let included = waiting.partition_point(|(index, _)| *index <= at.index);
@@ -96,6 +97,7 @@ impl Tracker {
         let is_unbroken = passed.is_some_and(|passed| (0..=BREAK_MS).contains(&passed));
         self.watched_since.retain(|group, _| is_unbroken && groups.contains(group));
         self.known_since.retain(|group, _| groups.contains(group));
+
         let expected = TimestampMs(now.get().saturating_sub(PATIENCE_MS));
         for group in groups {
             if *self.known_since.entry(*group).or_insert(now) <= expected {
@@ -135,6 +137,7 @@ impl Reporter {
             if node.archive_url().is_some_and(|url| url == link.config.url) {
                 return;
             }
+
             let Err(error) = self.report_departure().await else { return };
             if attempt == 0 {
                 tracing::warn!(%error, "cannot mark the previous archive as left; a restore from it may not say that it lacks newer records");
@@ -150,6 +153,7 @@ impl Reporter {
         let Some(now) = node.cluster_time() else { return Ok(()) };
         let mut groups = node.catalogue().groups_in_use();
         groups.insert(GroupId::META);
+
         let archive = self.uploader.archive.isolating();
         let storing = async move {
             let mut report = archive.coverage_of(own).await?;
@@ -183,6 +187,7 @@ impl Reporter {
             let report = self.uploader.blocking(async move { Ok(archive.coverage_of(own).await?) }).await?;
             self.tracker.insert(Tracker { report, ..Tracker::default() })
         };
+
         // A leader that is cut off may have a successor.
         let Some(now) = node.cluster_time().filter(|_| node.confirmation() != Confirmation::Missing) else {
             return Ok(());
@@ -192,14 +197,17 @@ impl Reporter {
             (*group, LedGroup { applied: node.applied(*group), copied })
         };
         let mut watched = BTreeSet::new();
+
         // A leader of an older release archives, but writes no report.
         if node.time_doubt().is_none() && node.readers().apply_version(GroupId::META) >= COVERAGE_VERSION {
             watched = node.catalogue().groups_in_use();
             watched.insert(GroupId::META);
         }
+
         tracker.forget_future(now);
         tracker.lead(&self.scheduler.led_logs().groups.keys().map(state).collect(), now);
         tracker.watch(&watched, now);
+
         let archive = self.uploader.archive.clone();
         let report = tracker.report.clone();
         self.uploader.blocking(async move { Ok(archive.store_coverage(own, &report).await?) }).await?;
@@ -229,6 +237,7 @@ mod tests {
             tracker.lead(&[(GROUP, LedGroup { applied: RaftIndex(applied), copied })].into(), at(seconds));
             tracker.report[&GROUP].current.map(|current| current.time)
         };
+
         assert_eq!(current(10, 5, 4), None);
         assert_eq!(current(20, 7, 4), None);
         assert_eq!(current(30, 9, 6), Some(at(10)));
@@ -245,6 +254,7 @@ mod tests {
         for seconds in [1000, 2000] {
             tracker.watch(&[GROUP].into(), at(seconds));
         }
+
         let mut known = tracker.report[&GROUP];
         assert!(known.is_overdue());
         known.merge(GroupCoverage { archived: Some(at(990)), ..GroupCoverage::default() });
@@ -262,6 +272,7 @@ mod tests {
             }
             tracker.report.get(&GROUP).and_then(|known| known.expected)
         };
+
         assert_eq!(expected_after(1000..=1070), None);
         assert_eq!(expected_after(1080..=1100), Some(at(1025)));
         assert_eq!(expected_after(2000..=2070), Some(at(1025)), "after an outage");

@@ -46,14 +46,17 @@ impl Archiving {
             return Ok(());
         };
         let led = self.scheduler.led_logs().logs.iter().find(|led| led.log == log).copied();
+
         if let Some(Led { term, .. }) = led {
             if !self.archived.knows(log, term) {
                 return Ok(());
             }
+
             let drilled = self.drill_offset(log, offset).await;
             self.doubt_at = self.node.clock().now().saturating_add(DOUBT_PAUSE);
             drilled?;
         }
+
         self.node.archive_state(|state| state.doubted.take_if(|doubted| *doubted == (log, offset)));
         Ok(())
     }
@@ -78,15 +81,18 @@ impl Archiving {
         if self.node.archive_state(|state| std::mem::take(&mut state.repeats_drills)) == Some(true) {
             self.repeat_failed_drills().await?;
         }
+
         let Some(every) = self.config.drill_every else { return Ok(()) };
         let now = self.node.clock().now();
         let due = *self.drill_at.get_or_insert(now.saturating_add(FIRST_AFTER.min(every)));
         if now < due {
             return Ok(());
         }
+
         self.repeat_failed_drills().await?;
         let choice = u64::try_from(now.as_millis()).unwrap_or(0) ^ self.node.identity().node.get();
-        let (mut segments, mut all) = (Vec::new(), 0_u64);
+        let mut segments = Vec::new();
+        let mut all = 0_u64;
         for Led { log, term, .. } in led.iter().copied() {
             let of_log = match self.restorable(log).await? {
                 Ok(of_log) => of_log,
@@ -103,17 +109,21 @@ impl Archiving {
             }
             segments.extend(of_log);
         }
+
         let place = usize::try_from(choice).ok().and_then(|choice| choice.checked_rem(segments.len()));
         let Some(segment) = place.and_then(|place| segments.get(place)).copied() else { return Ok(()) };
-        let (now, ArchivedSegment { log, base, end, .. }) = (self.node.clock().now(), segment);
+        let now = self.node.clock().now();
+        let ArchivedSegment { log, base, end, .. } = segment;
         match self.verdict(segment).await? {
             Ok(bytes) => {
-                let (took, metrics) = (self.node.clock().now().saturating_sub(now), self.node.metrics());
+                let took = self.node.clock().now().saturating_sub(now);
+                let metrics = self.node.metrics();
                 let micros = u128::from(all).saturating_mul(took.as_micros()) / u128::from(bytes.max(1));
                 let seconds = micros.div_ceil(1_000_000);
                 metrics.restore_s.set(u64::try_from(seconds).unwrap_or(u64::MAX));
                 metrics.drills.inc();
                 tracing::info!(%log, %base, bytes, ?took, "a restore drill has succeeded");
+
                 let passed = Drill { time: self.node.append_time(), error: None, log: Some(log) };
                 self.node.archive_state(|state| state.passed = Some(passed));
                 let text =
@@ -127,6 +137,7 @@ impl Archiving {
                 self.uploader.secure(log, base, Check::Contents).await?;
             }
         }
+
         self.drill_at = Some(now.saturating_add(every));
         Ok(())
     }
@@ -145,7 +156,9 @@ impl Archiving {
     }
 
     fn fail(&self, log: LogId, records: Range<Offset>, error: &ReplicaError) {
-        let (start, end, of) = (records.start, records.end, self.node.describe_log(log));
+        let start = records.start;
+        let end = records.end;
+        let of = self.node.describe_log(log);
         self.node.metrics().drills_failed.inc();
         tracing::error!(%log, %start, %end, %error, "a restore drill has failed: the archive cannot restore these records");
         let text = format!("a drill could not restore the offsets {start}..{end} in {of}: {error}");
@@ -157,15 +170,18 @@ impl Archiving {
         let (Ok(mut segments), Some(start)) = (self.restorable(log).await?, self.node.log_start(log)) else {
             return Ok(());
         };
-        let (mut reached, end) = (start.max(failed.records.start), failed.records.end);
+        let mut reached = start.max(failed.records.start);
+        let end = failed.records.end;
         segments.retain(|segment| segment.end > reached && segment.base < end);
         segments.sort_unstable_by_key(|segment| segment.base);
+
         for segment in segments {
             if segment.base > reached || self.verdict(segment).await?.is_err() {
                 return Ok(());
             }
             reached = reached.max(segment.end);
         }
+
         if reached >= end {
             let text = format!(
                 "a drill restored the records in {} that had failed before",
@@ -200,6 +216,7 @@ impl Archiving {
         let end = reader.start();
         let newer = self.archived.above(log, end);
         let older = self.before(&reader, self.node.log_start(log).unwrap_or(end)).await?;
+
         // The log start may have risen meanwhile.
         let (Some(mut segments), Some(asked)) = (older, self.node.log_start(log)) else {
             return Ok(Ok(newer));
@@ -208,6 +225,7 @@ impl Archiving {
         if asked < start {
             return Ok(Err(asked..start));
         }
+
         segments.retain(|segment| segment.end > asked);
         // Where segments overlap, clients read the older one.
         segments.extend(newer);
@@ -216,21 +234,26 @@ impl Archiving {
 
     /// Restores a segment into a folder of its own, and compares it with the running log. Returns its size.
     async fn drill(&self, segment: ArchivedSegment) -> Result<u64, ReplicaError> {
-        let (archive, reader) = (self.archive.clone(), self.node.reader(segment.log));
+        let archive = self.archive.clone();
+        let reader = self.node.reader(segment.log);
         let node = self.node.clone();
         let work = async move {
             let (engine, _) = node.files()?;
-            let (storage, folder) = (Arc::clone(engine.storage()), engine.dir().join(FOLDER));
+            let storage = Arc::clone(engine.storage());
+            let folder = engine.dir().join(FOLDER);
             drop(engine);
+
             let manifest = archive.manifest(&segment).await?;
             storage.create_dir(&folder).map_err(|source| disk(&folder, "create", source))?;
             let path = folder.join("segment");
             download(&archive, &manifest, storage.as_ref(), &path).await?;
+
             let file = storage.open(&path, OpenMode::Read).map_err(|source| disk(&path, "open", source))?;
             let readable = keys::check_readable(&node, &archive, &manifest.file(), file.as_ref()).await;
             drop(file);
             storage.remove(&path).map_err(|source| disk(&path, "remove", source))?;
             readable?;
+
             // The log may start behind the segment, or may have been removed.
             let found = reader.and_then(|reader| reader.chain_at(segment.end).ok());
             match found {

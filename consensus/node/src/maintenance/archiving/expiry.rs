@@ -32,6 +32,7 @@ impl Archiving {
         let start = start.filter(|start| *start > Offset::ZERO || self.archived.knows(log, term));
         let (Some(start), Some(reader)) = (start, self.node.reader(log)) else { return Ok(()) };
         self.learn(led).await?;
+
         if let Some(replaced) = self.archived.other_starts(log, start) {
             // An unsafe recovery that rebuilds the checkpoints forgets the log start. The archive still knows it.
             if let Some(recorded) =
@@ -49,14 +50,18 @@ impl Archiving {
     /// Raises the start of a log whose oldest archived records have expired.
     async fn raise_start(&mut self, led: Led) -> Result<(), ReplicaError> {
         let Led { group, log, .. } = led;
-        let (start, first) = (self.node.log_start(log), self.node.readers().archive_start(log));
+        let start = self.node.log_start(log);
+        let first = self.node.readers().archive_start(log);
         let (Some(reader), Some(start), Some(first)) = (self.node.reader(log), start, first) else {
             return Ok(());
         };
-        let (local, end) = (reader.start(), reader.end());
+        let local = reader.start();
+        let end = reader.end();
+
         if first >= local {
             return Ok(());
         }
+
         self.learn(led).await?;
         let Some(readable) = self.before(&reader, start).await? else { return Ok(()) };
         let catalogue = self.node.catalogue();
@@ -65,10 +70,13 @@ impl Archiving {
         let mut old = self.archived.below(log, start);
         old.extend(readable.into_iter().filter(|segment| segment.end > start));
         old.retain(|segment| segment.end > first);
+
         let on_nodes = self.scheduler.with_segments(log, |segments| segments.bytes_below(&reader, end));
         let finished = limits.finished.then_some((local, Setting::RetentionFinished));
-        let (gaps, mut in_offsets) = (self.node.holds(&reader).gaps, limits);
+        let gaps = self.node.holds(&reader).gaps;
+        let mut in_offsets = limits;
         in_offsets.records = limits.records.map(|records| gaps.offsets_with(records, end));
+
         let targets = [self.first_kept(&old, in_offsets, on_nodes, end).await?, finished];
         let holds = self.node.holds(&reader);
         let allowed = |(wanted, setting): (Offset, Setting)| {
@@ -79,9 +87,11 @@ impl Archiving {
             return Ok(());
         };
         let mut bytes = 0_u64;
+
         for segment in old.iter().filter(|segment| segment.end <= to) {
             bytes = bytes.saturating_add(self.details(segment).await?.bytes);
         }
+
         // The limits may have changed a moment ago.
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
         let removal = Removal { from: first, to, setting, bytes };
@@ -119,6 +129,7 @@ impl Archiving {
                 }
             }
         }
+
         if let Some(bytes) = limits.bytes {
             let mut sum = on_nodes;
             let mut counted_from = end;
@@ -141,6 +152,7 @@ impl Archiving {
         if let Some(known) = self.details.get(segment) {
             return Ok(*known);
         }
+
         let details = match self.archive.manifest(segment).await {
             Ok(manifest) => Details { bytes: manifest.len, appended: Some(manifest.appended.last) },
             Err(error) if error.is_loss() => Details { bytes: 0, appended: None },

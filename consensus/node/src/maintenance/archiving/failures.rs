@@ -76,8 +76,10 @@ mod tests {
 
     #[test]
     fn a_step_rests_longer_after_each_failure_and_delays_no_other() {
-        let (mut failures, at) = (Failures::new(Duration::from_secs(5)), Duration::from_secs);
-        let (failing, other) = (Part::Checkpoint(GroupId(1)), Part::Checkpoint(GroupId(2)));
+        let mut failures = Failures::new(Duration::from_secs(5));
+        let at = Duration::from_secs;
+        let failing = Part::Checkpoint(GroupId(1));
+        let other = Part::Checkpoint(GroupId(2));
         assert_eq!(failures.rest(failing, at(0)), at(5));
         assert!(!failures.may_try(failing, at(4)) && failures.may_try(other, at(4)));
         assert_eq!(failures.rest(failing, at(5)), at(10));

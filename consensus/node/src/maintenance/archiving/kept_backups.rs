@@ -56,12 +56,15 @@ impl KeptBackups {
         groups: &BTreeSet<GroupId>,
         now: Duration,
     ) -> Result<Self, ArchiveError> {
-        let (mut all, archive) = (BTreeMap::new(), archive.isolating());
+        let mut all = BTreeMap::new();
+        let archive = archive.isolating();
         for (name, stored) in archive.stored_backups().await? {
-            let (before, has_manifest) = (self.0.get(&name), stored.manifest_bytes.is_some());
+            let before = self.0.get(&name);
+            let has_manifest = stored.manifest_bytes.is_some();
             let unchanged = before.filter(|before| before.stored == stored);
             let mut sources = stored.checkpoints.clone();
             sources.retain(|of| !has_manifest && of.group != GroupId::META && groups.contains(&of.group));
+
             let known = if sources.is_empty() { unchanged } else { before };
             let known =
                 known.and_then(|known| known.contents.clone().ok()).filter(|known| known.sources == sources);
@@ -112,6 +115,7 @@ impl KeptBackups {
             if let Some((created, keep_ms)) = contents.as_ref().ok()?.expiry {
                 return (created < before(keep_ms)?).then(|| (name.clone(), "has expired"));
             }
+
             let is_unfinished = stored.manifest_bytes.is_none()
                 && stored.checkpoints.iter().all(|of| of.group != GroupId::META);
             (is_unfinished && now.saturating_sub(*since) >= FAILED_AFTER)
@@ -141,7 +145,8 @@ async fn read_manifest(archive: &Archive, name: &BackupName) -> Read {
 async fn read_checkpoints(archive: &Archive, sources: Vec<StoredCheckpoint>) -> Read {
     let mut logs = BTreeMap::new();
     for source in &sources {
-        let (bytes, mut state) = (archive.checkpoint(source).await?, ArchivedState::default());
+        let bytes = archive.checkpoint(source).await?;
+        let mut state = ArchivedState::default();
         if let Err(unknown) = state.add(source.group, &bytes) {
             return Ok(Err(unknown.to_string()));
         }

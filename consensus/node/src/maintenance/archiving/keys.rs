@@ -42,16 +42,19 @@ pub(super) struct CopiedKeys {
 impl Archiving {
     /// Stores the key files that the archive lacks, if the keys have changed or the last check is old.
     pub(super) async fn copy_keys(&mut self) -> Result<(), ReplicaError> {
-        let (catalogue, now) = (self.node.catalogue(), self.node.clock().now());
+        let catalogue = self.node.catalogue();
+        let now = self.node.clock().now();
         let is_current = |last: &CopiedKeys| {
             last.catalogue.shares_keys(&catalogue) && now.saturating_sub(last.listed_at) < CHECK_EVERY
         };
+
         if catalogue.master_key().is_none()
             || self.keys.as_ref().is_some_and(is_current)
             || seeded!(SegmentBeforeKey)
         {
             return Ok(());
         }
+
         let read_at =
             self.keys.as_ref().map(|last| last.read_at).filter(|at| now.saturating_sub(*at) < READ_EVERY);
         let due = match read_at {
@@ -91,7 +94,9 @@ pub(super) async fn store_of_segment(
     if !may_be_encrypted(node) || seeded!(SegmentBeforeKey) {
         return Ok(());
     }
-    let (generation, mut needed) = (segment.log.generation, BTreeMap::new());
+
+    let generation = segment.log.generation;
+    let mut needed = BTreeMap::new();
     each_batch(node, segment, file, &mut |offset, batch| {
         needed.extend(key_id(&batch).map(|key| (key, offset)));
         Ok(())
@@ -99,11 +104,13 @@ pub(super) async fn store_of_segment(
     for key in store_of_channel(node, archive, generation).await? {
         needed.remove(&key.id);
     }
+
     if !needed.is_empty() {
         for key in archive.keys(generation).await? {
             needed.remove(&key.id);
         }
     }
+
     match needed.pop_first() {
         Some((key, offset)) => Err(ArchiveError::Key { offset, source: KeyError::UnknownKey { key } }.into()),
         None => Ok(()),
@@ -121,9 +128,12 @@ pub(super) async fn check_readable(
     if !may_be_encrypted(node) {
         return Ok(());
     }
-    let (masters, catalogue) = (node.keyring().master_keys(), node.catalogue());
+
+    let masters = node.keyring().master_keys();
+    let catalogue = node.catalogue();
     let mut wrapped = archive.keys(segment.log.generation).await?;
     wrapped.retain(|key| !catalogue.is_master_retired(key.master));
+
     let keys: ChannelKeys = wrapped.iter().filter_map(|key| masters.open(key).ok()).collect();
     each_batch(node, segment, file, &mut |_, batch| {
         let id = key_id(&batch);
@@ -141,8 +151,8 @@ fn each_batch(
     file: &dyn File,
     visit: &mut dyn FnMut(Offset, Bytes) -> Result<(), KeyError>,
 ) -> Result<(), ReplicaError> {
-    let (reader, &SegmentFile { log, base, end, len, .. }) =
-        (SealedReader::new(node.identity().cluster, segment), segment);
+    let reader = SealedReader::new(node.identity().cluster, segment);
+    let &SegmentFile { log, base, end, len, .. } = segment;
     let mut place = reader.first();
     // Each read passes at least one frame.
     while place.offset < end {
@@ -152,6 +162,7 @@ fn each_batch(
             .read(file, place, READ_BYTES, Position(len))
             .and_then(|read| read.map_err(io::Error::other));
         let read = read.map_err(|source| ArchiveError::Unreadable { log, base, source: Arc::new(source) })?;
+
         for batch in read.batches {
             let offset = BatchHeader::parse(&batch)
                 .map_or(place.offset, |header| Offset(header.base_offset.unsigned_abs()));

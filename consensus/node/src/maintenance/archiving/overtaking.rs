@@ -32,6 +32,7 @@ impl Uploader {
         if removed.is_empty() {
             return Ok(false);
         }
+
         let was_protected = self.node.status(group).is_some_and(|status| status.term == term)
             && self.node.leases(|leases, now| leases.is_valid(lease, now)) == Some(true);
         Ok(!was_protected || !self.has_records(state, log, removed, check).await?)

@@ -60,6 +60,7 @@ impl Archiving {
         let due: Vec<_> =
             sealed.into_iter().filter(|base| *base < wanted.to).map(|base| (log, base)).collect();
         let mut removal = Removal { from, to: from, bytes: 0, ..wanted };
+
         'segments: for (done, some) in (0..).step_by(UPLOADS_MAX).zip(due.chunks(UPLOADS_MAX)) {
             if done >= SEGMENTS_OF_LOG_MAX && removal.to >= least() {
                 break;
@@ -72,9 +73,11 @@ impl Archiving {
                 removal.bytes = removal.bytes.saturating_add(copy.bytes);
             }
         }
+
         if removal.to <= from {
             return Ok(());
         }
+
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
         let command = LogCommand::SetLocalStart { start: removal.to };
         let channel = catalogue.channel_of(log.generation);

@@ -140,13 +140,15 @@ impl Saving {
         cause: Cause,
         shown: watch::Sender<BackupProgress>,
     ) {
-        let (node, name) = (uploader.node.clone(), quoted(&step.name));
+        let node = uploader.node.clone();
+        let name = quoted(&step.name);
         let lease = (step.group, step.token);
         let ended = match step.name.parse() {
             Ok(name) => Self { uploader, completing, step, keep_ms, name, shown: shown.clone() }.save().await,
             Err(why) => Err(Setback::Name { name: step.name, why }),
         };
         node.leases(|leases, _| leases.end(lease));
+
         let result = match &ended {
             Ok(BackupProgress::Complete { channels }) if channels.len() == 1 => {
                 Some("is complete, with 1 channel".to_owned())
@@ -157,6 +159,7 @@ impl Saving {
             Ok(_) => None,
             Err(error) => Some(format!("failed: {error}")),
         };
+
         if let Some(result) = result {
             let text = format!("backup {name} {result}");
             if ended.is_ok() && node.catalogue().audits() {
@@ -167,6 +170,7 @@ impl Saving {
                 node.note_request(EventKind::Backup, cause, &text);
             }
         }
+
         shown.send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed {
             reason: error.to_string(),
             code: error.code(),
@@ -180,7 +184,8 @@ impl Saving {
             match saved {
                 // This attempt has checked the older segments, and each upload reads its segment back.
                 Err(Setback::Overtaken { .. }) if overtaken + 1 < STATES_MAX => {
-                    (self.step.reads_back, overtaken) = (false, overtaken + 1);
+                    self.step.reads_back = false;
+                    overtaken = overtaken + 1;
                 }
                 Err(Setback::Split { .. }) if self.step.group != GroupId::META => {}
                 ended => return ended,
@@ -190,11 +195,13 @@ impl Saving {
     }
 
     async fn save_state(&self) -> Result<BackupProgress, Setback> {
-        let (node, group) = (&self.uploader.node, self.step.group);
+        let node = &self.uploader.node;
+        let group = self.step.group;
         self.retry(|| own_backup(&self.uploader.archive, &self.name, self.step.token)).await?;
         if let Some(noted) = node.noted(|noted| noted.take(self.step.token, group)).flatten() {
             return self.save_group(&noted).await;
         }
+
         node.leases(|leases, now| leases.begin((group, self.step.token), now));
         let index = self
             .retry(|| async { node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting) })
@@ -206,6 +213,7 @@ impl Saving {
                 newest.filter(|newest| newest.applied.index >= index).ok_or_else(|| self.needs_checkpoint())
             })
             .await?;
+
         if group == GroupId::META {
             self.complete(&checkpoint).await
         } else {
@@ -232,7 +240,8 @@ impl Saving {
     fn show(&self, verified: u64, reason: Option<String>) {
         self.shown.send_modify(|progress| {
             if let BackupProgress::Working { segments, waits_for } = progress {
-                (*segments, *waits_for) = (segments.saturating_add(verified), reason);
+                *segments = segments.saturating_add(verified);
+                *waits_for = reason;
             }
         });
     }
@@ -247,22 +256,26 @@ impl Saving {
     }
 
     async fn save_group(&self, checkpoint: &Checkpoint) -> Result<BackupProgress, Setback> {
-        let (node, at) = (&self.uploader.node, checkpoint.applied);
+        let node = &self.uploader.node;
+        let at = checkpoint.applied;
         // The catalogue must know every log of the checkpoint.
         let no_catalogue = || Setback::waiting("the meta group does not answer");
         self.retry(|| async {
             node.confirm_catalogue(ANSWER_MAX).await.then_some(()).ok_or_else(no_catalogue)
         })
         .await?;
+
         let logs: Vec<&LogCheckpoint> =
             checkpoint.logs.iter().filter(|log| self.name_of(log.log).is_some()).collect();
         let ends = logs.iter().map(|log| (log.log, log.state.end)).collect();
         node.leases(|leases, _| leases.narrow((self.step.group, self.step.token), ends));
+
         let active: Vec<_> =
             logs.iter().copied().filter(|log| log.state.sealed_end() < log.state.end).collect();
         for some in active.chunks(PROPOSALS_MAX) {
             self.retry(|| self.end_segments(some)).await?;
         }
+
         let mut state = ArchivedState::default();
         state.add_decoded(self.step.group, checkpoint.clone())?;
         let left = Mutex::new(logs.iter());
@@ -278,10 +291,12 @@ impl Saving {
             }
             Ok::<(), Setback>(())
         };
+
         tokio::try_join!(work(), work(), work())?;
         self.retry(|| async {
-            let (archive, name, checkpoint) =
-                (self.uploader.archive.clone(), self.name.clone(), checkpoint.clone());
+            let archive = self.uploader.archive.clone();
+            let name = self.name.clone();
+            let checkpoint = checkpoint.clone();
             let store = async move { Ok(store_twice(&archive, &name, &checkpoint).await?) };
             Ok(self.uploader.blocking(store).await?)
         })
@@ -294,7 +309,8 @@ impl Saving {
     async fn note_read_back(&self, log: LogId, failed: TimestampMs) -> Result<(), Setback> {
         let Uploader { node, archive, archived, .. } = &self.uploader;
         if keys::store_of_channel(node, archive, log.generation).await?.is_empty() {
-            let (name, of) = (quoted(&self.step.name), node.describe_log(log));
+            let name = quoted(&self.step.name);
+            let of = node.describe_log(log);
             let text = format!("backup {name} read back {of}, whose restore drill had failed");
             node.note(Topic::Verified { log, failed }, &text);
         } else {
@@ -306,7 +322,8 @@ impl Saving {
 
     /// Checks that `state` and the catalogue have each split that this node has applied.
     fn check_splits(&self, state: &ArchivedState) -> Result<(), Setback> {
-        let (node, group) = (&self.uploader.node, self.step.group);
+        let node = &self.uploader.node;
+        let group = self.step.group;
         let splits = node.readers().splits(group).unwrap_or_default();
         let Some(child) = splits.all().last().map(|split| split.plan.child) else { return Ok(()) };
         if node.catalogue().group(child).is_none() {
@@ -317,12 +334,14 @@ impl Saving {
 
     /// Checks that no removal has overtaken the backup of `state`, which the store has now.
     async fn check_kept(&self, state: &ArchivedState, term: Term) -> Result<(), Setback> {
-        let (node, lease @ (group, _)) = (&self.uploader.node, (self.step.group, self.step.token));
+        let node = &self.uploader.node;
+        let lease @ (group, _) = (self.step.group, self.step.token);
         let index = node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting)?;
         node.wait_applied(group, index, ANSWER_MAX).await.map_err(Setback::waiting)?;
         if node.leader(group) != Some(node.identity().node) {
             return Err(Setback::waiting(format_args!("another node leads group {group}")));
         }
+
         self.check_splits(state)?;
         for log in state.logs.keys() {
             if self.name_of(*log).is_some()
@@ -343,12 +362,14 @@ impl Saving {
     }
 
     async fn end_segments(&self, logs: &[&LogCheckpoint]) -> Result<(), Setback> {
-        let (node, group) = (&self.uploader.node, self.step.group);
+        let node = &self.uploader.node;
+        let group = self.step.group;
         if node.is_out_of_space(group) {
             return Err(Setback::waiting(format_args!(
                 "the disks of group {group} are too full to end a segment"
             )));
         }
+
         let end = |log: &&LogCheckpoint| Command::Log {
             log: log.log,
             command: LogCommand::EndSegment { base: log.state.active_base },
@@ -369,7 +390,8 @@ impl Saving {
         end: Offset,
     ) -> Result<(), Setback> {
         self.check_splits(state)?;
-        let (node, check) = (&self.uploader.node, self.check());
+        let node = &self.uploader.node;
+        let check = self.check();
         let Some(channel) = self.name_of(log) else { return Ok(()) };
         let waiting =
             |what| Setback::waiting(format_args!("channel `{channel}`, partition {}: {what}", log.partition));
@@ -377,6 +399,7 @@ impl Saving {
             return Err(waiting("the log is not open"));
         };
         let reached = || start.max(*at.borrow());
+
         self.check_archived(state, &reader, reached(), at, end).await?;
         let sealed = if reached() < end { self.uploader.sealed(log).await? } else { Vec::new() };
         let first = sealed.partition_point(|base| *base <= reached()).saturating_sub(1);
@@ -395,6 +418,7 @@ impl Saving {
                 self.show(1, None);
             }
         }
+
         if reached() < end {
             // A segment is sealed once a checkpoint has synced it.
             return Err(self.needs_checkpoint());
@@ -413,16 +437,19 @@ impl Saving {
         at: &watch::Sender<Offset>,
         end: Offset,
     ) -> Result<(), Setback> {
-        let (log, local) = (reader.log(), reader.start());
+        let log = reader.log();
+        let local = reader.start();
         if from >= local.min(end) {
             return Ok(());
         }
+
         let chain = reader.chain_at(local).map_err(Setback::waiting)?;
         let archive = &self.uploader.archive;
         let all = archive.all_segments(log).await?;
         let history = state.history(archive, all, from, Some((local, chain))).await?;
         let first = history.partition_point(|segment| segment.end <= from);
         let mut segments = history.into_iter().skip(first);
+
         while from < local.min(end) {
             let next = segments.next();
             let Some(segment) = next.filter(|segment| segment.base <= from) else {
@@ -434,6 +461,7 @@ impl Saving {
                 }
                 verified => drop(verified?),
             }
+
             from = segment.end;
             at.send_replace(from);
             self.show(1, None);
@@ -461,10 +489,12 @@ impl Saving {
         let _only = self.completing.lock().await;
         let backup = self
             .retry(|| async {
-                let (archive, name, step) =
-                    (self.uploader.archive.clone(), self.name.clone(), self.step.clone());
-                let (catalogue, now, keep_ms) =
-                    (catalogue.clone(), self.uploader.node.append_time(), self.keep_ms);
+                let archive = self.uploader.archive.clone();
+                let name = self.name.clone();
+                let step = self.step.clone();
+                let catalogue = catalogue.clone();
+                let now = self.uploader.node.append_time();
+                let keep_ms = self.keep_ms;
                 self.uploader
                     .blocking(
                         async move { Ok(complete(&archive, &name, &step, &catalogue, now, keep_ms).await) },
@@ -472,10 +502,12 @@ impl Saving {
                     .await?
             })
             .await?;
+
         let mut channels = BTreeMap::new();
         for BackupLog { channel, log, end, .. } in backup.logs {
             channels.entry((channel, log.generation)).or_insert_with(Vec::new).push(end);
         }
+
         let channels =
             channels.into_iter().map(|((name, generation), ends)| (name, generation, ends)).collect();
         Ok(BackupProgress::Complete { channels })
@@ -489,7 +521,9 @@ async fn store_twice(
     name: &BackupName,
     checkpoint: &Checkpoint,
 ) -> Result<(), ArchiveError> {
-    let (group, at, bytes) = (checkpoint.group, checkpoint.applied, checkpoint.encode());
+    let group = checkpoint.group;
+    let at = checkpoint.applied;
+    let bytes = checkpoint.encode();
     archive.store_checkpoint(None, group, at, bytes.clone()).await?;
     archive.store_checkpoint(Some(name), group, at, bytes).await
 }
@@ -535,9 +569,12 @@ async fn complete(
     if let Some(backup) = own_backup(archive, name, step.token).await? {
         return Ok(backup);
     }
-    let (mut state, at) = (ArchivedState::default(), catalogue.applied);
+
+    let mut state = ArchivedState::default();
+    let at = catalogue.applied;
     state.add_decoded(GroupId::META, catalogue.clone())?;
     check_replicas_left(&state, &step.channels)?;
+
     let listed = archive.checkpoints_of(name).await?;
     for (group, term, index) in step.saved.iter().copied() {
         let saved =
@@ -547,14 +584,13 @@ async fn complete(
             found.ok_or_else(|| Setback::Vanished { what: format!("the checkpoint of group {group}") })?;
         state.add(group, &bytes)?;
     }
+
     let mut stored = archive.stored_logs().await?;
     let logs = state.backup_logs(archive, &stored, &step.channels).await?;
     check_children(&state, &logs)?;
     for BackupLog { channel, log, end, segment_end, .. } in &logs {
-        let (stored, start) = (
-            stored.remove(log).unwrap_or_default().for_backup(),
-            state.extent(*log).unwrap_or_default().log_start,
-        );
+        let stored = stored.remove(log).unwrap_or_default().for_backup();
+        let start = state.extent(*log).unwrap_or_default().log_start;
         let present = state.history(archive, stored.segments.clone(), start, Some(*segment_end)).await?;
         let absent = stored.absent(start..*end, present.iter().map(|segment| segment.base..segment.end));
         if let Some(Range { start, end }) = absent.lost.first() {
@@ -563,10 +599,12 @@ async fn complete(
             return Err(Setback::Vanished { what });
         }
     }
+
     let saved: BTreeSet<_> = logs.iter().map(|log| log.log.generation).chain([PASSWORDS]).collect();
     let mut keys = state.catalogue.as_ref().map(keys_in).unwrap_or_default();
     keys.retain(|(generation, _)| saved.contains(generation));
     archive.isolating().store_keys(&keys).await?;
+
     let checkpoints =
         std::iter::once((GroupId::META, at.term, at.index)).chain(step.saved.iter().copied()).collect();
     let backup = Backup {
@@ -577,6 +615,7 @@ async fn complete(
         checkpoints,
         logs,
     };
+
     store_twice(archive, name, catalogue).await?;
     archive.store_backup(name, &backup).await?;
     Ok(backup)

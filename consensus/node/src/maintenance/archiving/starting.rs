@@ -52,7 +52,8 @@ impl Archives {
     ) -> Arc<Self> {
         let archives =
             Arc::new(Self { scheduler: scheduler.clone(), storage, cache, state: Mutex::default() });
-        let (following, mut changes) = (Arc::clone(&archives), scheduler.node.watch_archive());
+        let following = Arc::clone(&archives);
+        let mut changes = scheduler.node.watch_archive();
         archives.current();
         scheduler.node.spawn("changes of the archive", Pace::OnDemand, async move {
             while changes.changed().await.is_ok() {
@@ -70,6 +71,7 @@ impl Archives {
             return None;
         };
         let archived = Arc::new(ArchivedLogs::default());
+
         if let Some(requests) = link.serve(Arc::<ArchivedLogs>::clone(&archived)) {
             let running = Running { link: Arc::clone(&link), archived };
             let passes = Arc::clone(self).run(running.clone(), requests, state.started);
@@ -87,15 +89,18 @@ impl Archives {
         requests: mpsc::Receiver<BackupRequest>,
         predecessors: u32,
     ) {
-        let (Running { link, archived }, node) = (running, &self.scheduler.node);
+        let Running { link, archived } = running;
+        let node = &self.scheduler.node;
         drop(node.watch_catalogue().wait_for(|catalogue| catalogue.origin().is_some()).await);
         // The cluster may have another archive than the file of this node.
         while !node.has_applied_settings(&node.catalogue()) {
             node.executor().sleep(PAUSE).await;
         }
+
         mount_point::ask_cluster(&self.scheduler, &link.config).await;
         let Some(uploader) = Uploader::new(node.clone(), Arc::clone(&link), archived) else { return };
         link.set_archive(uploader.archive.clone());
+
         let reporter = Reporter::new(self.scheduler.clone(), uploader.clone());
         node.spawn("coverage", Pace::OnDemand, Box::pin(reporter.run(Arc::clone(&link))));
         // A task of their own, because one pass may take hours.
@@ -118,7 +123,8 @@ fn spawn_until_replaced(
     pace: Pace,
     task: impl Future<Output = ()> + Send + 'static,
 ) {
-    let (watching, task) = (node.clone(), Box::pin(task));
+    let watching = node.clone();
+    let task = Box::pin(task);
     node.spawn(name, pace, async move {
         tokio::select! {
             biased;

@@ -47,15 +47,18 @@ impl Archiving {
                 return Ok(());
             }
         }
+
         self.swept.retain(|log, _| led.contains(*log));
         let chosen: Vec<_> = led.logs.iter().filter_map(|led| Some((led.log, self.choose(*led)?))).collect();
         if chosen.is_empty() {
             return Ok(());
         }
+
         let listed = self.list_backups(led).await;
         if self.note(Part::Backups, listed).await?.is_none() {
             return Ok(());
         }
+
         for (log, segments) in chosen {
             let removed = self.delete(unheld(&self.node.holds_in_archive(log), segments)).await;
             note_attempt("archive cleanup", format_args!("log {log}"), removed.as_ref().err());
@@ -77,6 +80,7 @@ impl Archiving {
         {
             return None;
         }
+
         let old = Some(self.archived.below(log, start)).filter(|old| !old.is_empty())?;
         let holds = self.node.holds_in_archive(log);
         let chosen = Some(unheld(&holds, old)).filter(|chosen| !chosen.is_empty());
@@ -97,10 +101,13 @@ impl Archiving {
     /// Lists the backups. The leader of the meta group deletes those that have expired.
     async fn expire_backups(&mut self, led: &LedLogs) -> Result<(), ReplicaError> {
         for _ in 0..DELETIONS_MAX {
-            let (backups, node) = (self.list_backups(led).await?, &self.node);
-            let (now, passes) = (node.clock().now(), u32::try_from(1 + backups.objects() / OBJECTS_PER_PASS));
+            let backups = self.list_backups(led).await?;
+            let node = &self.node;
+            let now = node.clock().now();
+            let passes = u32::try_from(1 + backups.objects() / OBJECTS_PER_PASS);
             self.backups_at =
                 now.saturating_add(self.config.pause.saturating_mul(passes.unwrap_or(u32::MAX)));
+
             let expired = backups.expired(now, |ms| node.expired_before(ms));
             let Some((name, why)) = expired.filter(|_| led.groups.contains_key(&GroupId::META)) else {
                 break;
@@ -112,24 +119,30 @@ impl Archiving {
     }
 
     async fn list_backups(&mut self, led: &LedLogs) -> Result<Arc<KeptBackups>, ReplicaError> {
-        let (before, now) = (self.archived.backups().unwrap_or_default(), self.node.clock().now());
-        let (catalogue, mut groups) = (self.node.catalogue(), BTreeSet::new());
+        let before = self.archived.backups().unwrap_or_default();
+        let now = self.node.clock().now();
+        let catalogue = self.node.catalogue();
+        let mut groups = BTreeSet::new();
         for &group in led.groups.keys() {
             // A backup from before a split has these logs in the checkpoint of an ancestor.
             groups.extend(catalogue.ancestors(group).map(|parent| parent.group).chain([group]));
         }
-        let (known, archive) = (Arc::clone(&before), self.archive.clone());
+
+        let known = Arc::clone(&before);
+        let archive = self.archive.clone();
         let renewed = async move { Ok(known.renewed(&archive, &groups, now).await?) };
         let backups = Arc::new(self.uploader.blocking(renewed).await?);
         if backups != before {
             self.swept.clear();
         }
+
         let reported = before.unknown();
         for (name, why) in backups.unknown().into_iter().filter(|(name, _)| !reported.contains_key(name)) {
             tracing::warn!(%name, %why, "a backup cannot be read, so the archive keeps all segments: repair or delete it");
             let text = format!("backup `{name}` cannot be read, so the archive keeps all segments");
             self.node.note_event(EventKind::Backup, None, text);
         }
+
         self.report_unreadable(backups.unreadable(&before));
         self.archived.set_backups(Arc::clone(&backups));
         Ok(backups)

@@ -88,7 +88,8 @@ impl Uploader {
         &self,
         work: impl Future<Output = Result<T, ReplicaError>> + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        let (mut stopping, work) = (self.node.watch_stopping(), Box::pin(work));
+        let mut stopping = self.node.watch_stopping();
+        let work = Box::pin(work);
         let until_stop = async move {
             tokio::select! {
                 biased;
@@ -107,6 +108,7 @@ impl Uploader {
             metrics.archive_downloaded_bytes.inc_by(bytes);
         });
         let bytes = self.config.cache_bytes;
+
         match self
             .blocking(async move { Ok(ArchiveReader::after(predecessors, archive, storage, cache, bytes)?) })
             .await
@@ -143,7 +145,8 @@ impl Uploader {
         segment: ArchivedSegment,
         check: Check,
     ) -> Result<Manifest, ReplicaError> {
-        let (turn, archive) = (self.locks.wait((segment.log, segment.base)).await, self.archive.clone());
+        let turn = self.locks.wait((segment.log, segment.base)).await;
+        let archive = self.archive.clone();
         self.blocking(async move {
             let _turn = turn;
             Ok(archive.verify(&segment, check).await?)
@@ -204,19 +207,23 @@ impl Uploader {
         check: Check,
         compacted_to: Offset,
     ) -> Result<Inspected, ReplicaError> {
-        let (turn, this) = (self.locks.wait((log, base)).await, self.clone());
+        let turn = self.locks.wait((log, base)).await;
+        let this = self.clone();
         let inspected = self.blocking(async move {
-            let (_turn, (engine, _)) = (turn, this.node.files()?);
+            let _turn = turn;
+            let (engine, _) = this.node.files()?;
             let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(Inspected::NotNow) };
             let sealed = match engine.sealed_segment(log, base)? {
                 // Recovery can write a damaged index or footer again.
                 None if engine.inspect_again(log, base) => engine.sealed_segment(log, base)?,
                 sealed => sealed,
             };
+
             drop(engine);
             let Some((file, bytes)) = sealed else { return Ok(Inspected::NotNow) };
             this.check_or_upload(file, bytes, check, compacted_to).await
         });
+
         let inspected = inspected.await;
         match &inspected {
             Ok(Inspected::Archived(copied)) => self.archived.add(*copied),
@@ -235,13 +242,15 @@ impl Uploader {
         check: Check,
         needed: Offset,
     ) -> Result<Inspected, ReplicaError> {
-        let (segment, SegmentFile { log, base, .. }) = (ArchivedSegment::from(&file), file);
+        let segment = ArchivedSegment::from(&file);
+        let SegmentFile { log, base, .. } = file;
         let (Some(reader), Some(goal)) = (self.node.reader(log), self.node.compaction_goal(log)) else {
             return Ok(Inspected::NotNow);
         };
         let is_stable = base >= self.first_stable(&reader);
         let here = if is_stable && base < goal.keys { goal.keys } else { Offset::ZERO };
         let mut replaced = None;
+
         match self.archive.isolating().verify(&segment, check).await {
             Ok(found) => {
                 let like_here = if found.frames == file.digest { here } else { Offset::ZERO };
@@ -258,16 +267,19 @@ impl Uploader {
             }
             Err(error) => return Err(error.into()),
         }
+
         if !is_stable {
             return Ok(Inspected::NotNow);
         }
         if file.digest.is_some() && base < goal.tombstones && needed < goal.tombstones {
             return Ok(Inspected::OlderFirst(goal.tombstones));
         }
+
         Box::pin(keys::store_of_segment(&self.node, &self.archive, &file, bytes.as_ref())).await?;
         if let Some(replaced) = &replaced {
             self.archive.keep_replaced(replaced).await?;
         }
+
         let read = |range| self.read(Arc::clone(&bytes), range);
         Box::pin(self.archive.upload(&file, here, read)).await?;
         self.node.metrics().archived_bytes.inc_by(file.len);
@@ -281,6 +293,7 @@ impl Uploader {
         if self.node.files().is_err() {
             return Err(io::Error::other("the node is stopping"));
         }
+
         let bytes = range.end.saturating_sub(range.start);
         let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let read = file.read(Position(range.start), len)?;

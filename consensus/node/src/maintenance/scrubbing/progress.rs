@@ -67,9 +67,13 @@ impl PartFields {
     }
 
     fn decode(from: &mut FieldReader<'_>) -> Result<(Part, Duration), MalformedField> {
-        let (owner, base, partition) = (from.get::<u64>("owner")?, from.get("base")?, from.get("partition")?);
-        let (age, kind) = (from.get::<u32>("age")?, from.get::<u16>("kind")?);
+        let owner = from.get::<u64>("owner")?;
+        let base = from.get("base")?;
+        let partition = from.get("partition")?;
+        let age = from.get::<u32>("age")?;
+        let kind = from.get::<u16>("kind")?;
         from.only("reserved", 0_u16)?;
+
         let part = match kind {
             SEGMENT => Part::Segment(LogId { generation: Generation(owner), partition }, base),
             GROUP => Part::Group(GroupId(owner)),
@@ -95,6 +99,7 @@ impl Progress {
         if from.get::<u32>("crc32c")? != crc32c::crc32c(from.left()) {
             return Err(MalformedField { field: "crc32c", problem: "does not match" });
         }
+
         from.only("format", FORMAT)?;
         from.only("reserved", 0_u16)?;
         let written_at = from.get("written_at")?;
@@ -102,6 +107,7 @@ impl Progress {
         if from.left().len() != usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(PART_BYTES) {
             return Err(MalformedField { field: "count", problem: "does not match the length" });
         }
+
         let parts = (0..count).map(|_| PartFields::decode(&mut from)).collect::<Result<_, _>>()?;
         Ok(Self { written_at, parts })
     }
@@ -154,9 +160,11 @@ mod tests {
     #[test]
     fn a_damaged_file_counts_as_lost() {
         let disk = SimDisk::new(1);
-        let (storage, data) = (disk.storage(), Path::new("/data"));
+        let storage = disk.storage();
+        let data = Path::new("/data");
         storage.create_dir(data).unwrap();
         assert_eq!(Progress::load(storage.as_ref(), data), None);
+
         progress().save(storage.as_ref(), data).unwrap();
         assert_eq!(Progress::load(storage.as_ref(), data), Some(progress()));
         let bytes = progress().encode();

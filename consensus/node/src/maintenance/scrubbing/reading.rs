@@ -60,7 +60,8 @@ impl PartReader {
         &self,
         read: impl FnOnce(&Engine, &dyn RaftLog) -> (T, u64) + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        let (turn, clock) = (self.node.scan_turn().await, self.node.clock());
+        let turn = self.node.scan_turn().await;
+        let clock = self.node.clock();
         let begun = clock.now();
         let (found, bytes) = self.node.with_files(read).await?;
         drop(turn);
@@ -73,9 +74,13 @@ impl PartReader {
     async fn verify_segment(&self, log: LogId, base: Offset, again: bool) -> (Outcome, u64) {
         let Some(reader) = self.node.reader(log) else { return (Outcome::Closed, 0) };
         let end = reader.segment_end(base);
-        let (mut next, mut bytes, mut outcome) = (base, 0_u64, Outcome::Verified);
+        let mut next = base;
+        let mut bytes = 0_u64;
+        let mut outcome = Outcome::Verified;
+
         while next < end {
-            let (known, scrubbed) = (reader.file_damage(), reader.clone());
+            let known = reader.file_damage();
+            let scrubbed = reader.clone();
             let piece = self.piece(move |_, _| {
                 let piece = scrubbed.scrub(next, PIECE_BYTES).unwrap_or_default();
                 let bytes = piece.bytes;
@@ -84,6 +89,7 @@ impl PartReader {
             let Some(piece) = piece.await.ok().filter(|piece| piece.next > next) else {
                 return (Outcome::Closed, bytes);
             };
+
             for bad in new_damage(&known, &piece) {
                 let is_settled = match &bad.refused {
                     Some(_) if again => self.give_up(&reader, bad.offsets.start).await,
@@ -93,7 +99,9 @@ impl PartReader {
                     outcome = Outcome::Refused;
                 }
             }
-            (next, bytes) = (piece.next, bytes.saturating_add(piece.bytes));
+
+            next = piece.next;
+            bytes = bytes.saturating_add(piece.bytes);
         }
         (outcome, bytes)
     }
@@ -107,14 +115,19 @@ impl PartReader {
         records: &Range<Offset>,
         refused: Option<&str>,
     ) -> bool {
-        let (log, file) = (reader.log(), reader.segment_path(base));
-        let (from, to, file) = (records.start, records.end, file.display());
+        let log = reader.log();
+        let file = reader.segment_path(base);
+        let from = records.start;
+        let to = records.end;
+        let file = file.display();
+
         match refused {
             None => tracing::warn!(%log, %from, %to, %file, "a scrub has found damaged records"),
             Some(error) => {
                 tracing::warn!(%log, %from, %to, %file, error, "the disk refuses these records to a scrub");
             }
         }
+
         self.node.metrics().scrub_damage.inc();
         refused.is_none()
     }
@@ -124,6 +137,7 @@ impl PartReader {
         if !self.is_elsewhere(reader.log()) {
             return false;
         }
+
         let reader = reader.clone();
         self.piece(move |_, _| (reader.give_up_unreadable(from), 0)).await.unwrap_or(false)
     }
@@ -141,11 +155,13 @@ impl PartReader {
             Err(error) => (Err(error), 0),
         });
         let verified = verified.await??;
+
         for (file, fault) in &verified.bad {
             let file = file.display();
             tracing::warn!(%group, %file, %fault, "a scrub has found a damaged checkpoint; writing a new one");
             self.node.metrics().scrub_damage.inc();
         }
+
         if !verified.bad.is_empty() {
             self.node.renew_checkpoint(group);
         }
@@ -158,14 +174,17 @@ impl PartReader {
             return (Outcome::Closed, 0);
         };
         let end = RaftIndex(status.durable.index.get().saturating_add(1));
-        let (mut next, mut bytes) = (RaftIndex(1), 0_u64);
+        let mut next = RaftIndex(1);
+        let mut bytes = 0_u64;
         let dropped = self.piece(|engine, _| {
             drop_cached(engine.storage().as_ref(), &engine.raft_log_dir());
             ((), 0)
         });
+
         if dropped.await.is_err() {
             return (Outcome::Closed, 0);
         }
+
         while next < end {
             let read = self.piece(move |_, raft_log| {
                 // A compaction during the first attempt may have removed the entries.

@@ -107,11 +107,13 @@ impl Schedule {
 
     /// Records the attempt to verify a part that began at `begun`. Returns when the next part is due.
     pub(super) fn ended(&mut self, part: Part, outcome: Outcome, bytes: u64, begun: Duration) -> Duration {
-        let (oldest, interval) = (self.oldest(begun), self.interval);
+        let oldest = self.oldest(begun);
+        let interval = self.interval;
         let all: u64 = self.parts.values().map(PartSchedule::cost).fold(0, u64::saturating_add);
         let Some(known) = self.parts.get_mut(&part) else { return begun };
         known.bytes = known.bytes.max(bytes);
         known.was_refused = outcome == Outcome::Refused;
+
         let pause = match outcome {
             Outcome::Verified => {
                 known.verified_at = millis(begun);
@@ -179,7 +181,9 @@ mod tests {
 
     /// Runs the schedule from `now` on for `time`. Returns the highest age that it had, and the number of parts.
     fn run(schedule: &mut Schedule, now: &mut Duration, time: Duration) -> (Duration, u64) {
-        let (end, mut oldest, mut count) = (*now + time, Duration::ZERO, 0);
+        let end = *now + time;
+        let mut oldest = Duration::ZERO;
+        let mut count = 0;
         while *now < end {
             oldest = oldest.max(schedule.oldest(*now));
             let part = schedule.next(*now).unwrap();
@@ -191,8 +195,10 @@ mod tests {
 
     #[test]
     fn the_pace_has_an_upper_bound_in_bytes_and_in_time() {
-        let (pace, fast) = (ScrubPace::default(), Duration::from_millis(1));
+        let pace = ScrubPace::default();
+        let fast = Duration::from_millis(1);
         assert_eq!(rest(pace, 1 << 20, fast, MINUTE) + fast, Duration::from_micros(62_500), "16 MiB/s");
+
         let slow = Duration::from_millis(50);
         assert_eq!(
             rest(pace, 1 << 20, slow, MINUTE) + slow,
@@ -200,6 +206,7 @@ mod tests {
             "one twentieth of the time"
         );
         assert_eq!(rest(pace, 0, Duration::ZERO, MINUTE), Duration::ZERO);
+
         let pace = ScrubPace { bytes_per_second_max: 100 << 20, busy_percent_max: 50 };
         assert_eq!(rest(pace, 1 << 20, fast, MINUTE) + fast, Duration::from_millis(10));
         assert_eq!(rest(pace, 1 << 20, slow, MINUTE), slow);
@@ -223,7 +230,8 @@ mod tests {
 
     #[test]
     fn every_part_is_verified_once_in_the_interval() {
-        let (mut schedule, mut now) = (Schedule::new(INTERVAL), Duration::ZERO);
+        let mut schedule = Schedule::new(INTERVAL);
+        let mut now = Duration::ZERO;
         schedule.update(&segments(100), now, |_| false);
         let (oldest, count) = run(&mut schedule, &mut now, 10 * INTERVAL);
         assert!(oldest <= INTERVAL, "{oldest:?}");
@@ -233,7 +241,8 @@ mod tests {
     /// The schedule of a node that was down for ten days continues with the oldest part, and catches up.
     #[test]
     fn a_node_that_was_down_verifies_faster_until_no_part_is_late() {
-        let (mut schedule, mut now) = (Schedule::new(INTERVAL), Duration::ZERO);
+        let mut schedule = Schedule::new(INTERVAL);
+        let mut now = Duration::ZERO;
         for (part, days) in segments(100).into_keys().zip((10..20).cycle()) {
             schedule.restore(part, days * DAY, now);
         }
@@ -245,11 +254,14 @@ mod tests {
 
     #[test]
     fn a_part_that_cannot_be_read_does_not_delay_the_others_and_stays_unverified() {
-        let (mut schedule, now) = (Schedule::new(INTERVAL), DAY);
+        let mut schedule = Schedule::new(INTERVAL);
+        let now = DAY;
         schedule.update(&segments(2), Duration::ZERO, |_| false);
+
         let first = schedule.next(now).unwrap();
         assert_eq!(schedule.ended(first, Outcome::Refused, 0, now), now, "the next part follows at once");
         assert!(schedule.was_refused(first));
+
         let second = schedule.next(now).unwrap();
         assert_ne!(second, first);
         schedule.ended(second, Outcome::Verified, 0, now);

@@ -30,8 +30,10 @@ struct Cluster {
 
 impl Cluster {
     fn new(zones: &str, size: u64) -> Self {
-        let (model, loads, logs, disks) =
-            (Model::in_zones(zones, size, 4, 1), Loads::default(), BTreeMap::new(), BTreeMap::new());
+        let model = Model::in_zones(zones, size, 4, 1);
+        let loads = Loads::default();
+        let logs = BTreeMap::new();
+        let disks = BTreeMap::new();
         let mut cluster = Self {
             model,
             loads,
@@ -68,7 +70,8 @@ impl Cluster {
         load: impl Fn(u64) -> (u64, u64),
     ) -> Generation {
         let number = wide(self.catalogue().channels().count());
-        let (name, uuid) = (format!("channel-{number}"), ChannelUuid(u128::from(number) + 1));
+        let name = format!("channel-{number}");
+        let uuid = ChannelUuid(u128::from(number) + 1);
         self.apply(MetaCommand::create(vec![NewChannel {
             name: name.clone(),
             uuid,
@@ -76,6 +79,7 @@ impl Cluster {
             replicas,
             segment_bytes: MIB,
         }]));
+
         let generation = self.catalogue().channel(&name).unwrap().generation;
         for group in self.catalogue().groups_pending() {
             self.apply(MetaCommand::ReportLogs {
@@ -84,6 +88,7 @@ impl Cluster {
                 closed: Vec::new(),
             });
         }
+
         self.logs.extend(
             (0..partitions).map(|at| (LogId { generation, partition: Partition(at) }, load(at.into()))),
         );
@@ -92,7 +97,8 @@ impl Cluster {
 
     /// The nodes report for so many periods of 15 s.
     fn report(&mut self, periods: u32) {
-        let (leaders, mut reports) = (preferred_leaders(self.catalogue()), BTreeMap::new());
+        let leaders = preferred_leaders(self.catalogue());
+        let mut reports = BTreeMap::new();
         for (node, stored_bytes) in self.sums(|log| self.logs[&log].0).1 {
             let free_bytes =
                 self.disks.get(&node).unwrap_or(&(1 << 50)).checked_sub(stored_bytes).expect("it fits");
@@ -100,12 +106,14 @@ impl Cluster {
             let disk = Disk { stored_bytes, free_bytes, ..Disk::default() };
             reports.insert(node, LoadReport { disk, damaged, ..LoadReport::default() });
         }
+
         for (log, group) in self.catalogue().channels().flat_map(|channel| channel.logs()) {
             let (bytes, rate) = self.logs[&log];
             if let Some(report) = leaders.get(&group).and_then(|leader| reports.get_mut(leader)) {
                 report.logs.push(LogReport { log, bytes, bytes_per_second: Some(rate) });
             }
         }
+
         reports.retain(|node, _| self.model.alive.contains(node));
         for _ in 0..periods {
             self.now += Duration::from_secs(15);
@@ -114,7 +122,8 @@ impl Cluster {
     }
 
     fn plan(&self) -> Vec<MetaCommand> {
-        let (catalogue, alive) = (self.catalogue(), &self.model.alive);
+        let catalogue = self.catalogue();
+        let alive = &self.model.alive;
         let commands = plan_by_load(catalogue, alive, &self.loads);
         if commands.is_empty() { plan_round(catalogue, catalogue, alive, &self.loads) } else { commands }
     }
@@ -130,6 +139,7 @@ impl Cluster {
                 assert_eq!(Catalogue::decode(&self.catalogue().encode()).as_ref(), Ok(self.catalogue()));
                 return plans;
             }
+
             for command in commands {
                 if let MetaCommand::MoveReplica { group, .. } | MetaCommand::PlaceReplica { group, .. } =
                     &command
@@ -138,6 +148,7 @@ impl Cluster {
                 }
                 self.apply(command);
             }
+
             if carry_out(&mut self.model.catalogue, GroupId::META) {
                 sizes = self.loads.of_groups(self.catalogue());
             }
@@ -165,10 +176,12 @@ impl Cluster {
     fn sums(&self, value: impl Fn(LogId) -> u64) -> (BTreeMap<NodeId, u64>, BTreeMap<NodeId, u64>) {
         let mut led: BTreeMap<NodeId, u64> =
             self.catalogue().nodes().map(|record| (record.node, 0)).collect();
-        let (mut stored, mut groups) = (led.clone(), BTreeMap::<GroupId, u64>::new());
+        let mut stored = led.clone();
+        let mut groups = BTreeMap::<GroupId, u64>::new();
         for (log, group) in self.catalogue().channels().flat_map(|channel| channel.logs()) {
             *groups.entry(group).or_default() += value(log);
         }
+
         for (group, leader) in preferred_leaders(self.catalogue()) {
             let sum = groups.get(&group).copied().unwrap_or(0);
             *led.get_mut(&leader).unwrap() += sum;
@@ -220,27 +233,32 @@ fn a_topic_follows_the_cluster_from_three_nodes_to_nine_and_to_five() {
         for partitions in 1..=small {
             cluster.create(partitions, None, |_| (1_000, rate / 1_000));
         }
+
         assert_eq!(cluster.settle(), 0, "three nodes have nothing to move");
         cluster.loads.nodes_change = true;
         for node in 3..9 {
             cluster.join(node..node + 1);
             cluster.settle();
         }
+
         let moves = coming_moves(cluster.catalogue(), &cluster.model.alive, &cluster.loads);
         cluster.loads.nodes_change = false;
         let plans = cluster.settle();
         cluster.expect_spread(topic);
+
         let grown = std::mem::take(&mut cluster.copied_bytes);
         assert_eq!(
             moves.iter().map(|one| one.bytes.unwrap()).sum::<u64>(),
             grown,
             "the dry run has the bytes"
         );
+
         for node in [8, 1, 6, 3].map(NodeId) {
             cluster.apply(MetaCommand::DrainNode { node });
             cluster.settle();
             cluster.expect_spread(topic);
         }
+
         // Six new nodes need 24 partitions each, and four removed ones had as many.
         let moved = [grown * 100 / (144 * MIB), cluster.copied_bytes * 100 / (96 * MIB)];
         println!(
@@ -273,6 +291,7 @@ fn a_new_topic_uses_all_nodes_and_each_partition_three_zones() {
         let old = cluster.create(72, None, |_| (MIB, 0));
         cluster.join(first_nodes..9);
         cluster.settle();
+
         let new = cluster.create(72, None, |_| (0, 0));
         cluster.expect_spread(new);
         let fixed = cluster.create(72, Some(3), |_| (0, 0));
@@ -299,6 +318,7 @@ fn noise_and_bursts_move_nothing_but_a_lasting_load_does() {
         cluster.report(1);
         assert_eq!(cluster.plan(), [], "period {period}");
     }
+
     let hot = *cluster.logs.keys().next().unwrap();
     cluster.logs.insert(hot, (MIB, 30 * MIB));
     cluster.report(4);
@@ -308,6 +328,7 @@ fn noise_and_bursts_move_nothing_but_a_lasting_load_does() {
         hot_partitions(cluster.catalogue(), &cluster.loads).iter().map(|one| one.log).collect::<Vec<_>>(),
         [hot]
     );
+
     let (led, _) = cluster.sums(|log| cluster.logs[&log].1);
     assert_eq!(led.values().max(), Some(&(30 * MIB)), "its leader leads nothing else: {led:?}");
     // The placement stays overnight.
@@ -315,6 +336,7 @@ fn noise_and_bursts_move_nothing_but_a_lasting_load_does() {
     cluster.logs.values_mut().for_each(|(_, rate)| *rate = 0);
     assert_eq!(cluster.settle(), 0);
     assert_eq!(hot_partitions(cluster.catalogue(), &cluster.loads), []);
+
     cluster.logs = by_day;
     // A new leader of the meta group must not take unknown rates for zero, and go back to equal numbers of partitions.
     cluster.loads = Loads::default();
@@ -332,6 +354,7 @@ fn disks_fill_in_proportion_to_their_sizes_and_one_without_space_gets_nothing() 
     cluster.create(72, None, |_| (1 << 30, 0));
     cluster.join(3..7);
     cluster.settle();
+
     let (_, mut used) = cluster.sums(|log| cluster.logs[&log].0);
     assert_eq!(used.remove(&NodeId(6)), Some(0));
     used.iter_mut().for_each(|(node, bytes)| *bytes = *bytes * 1_000 / cluster.disks[node]);
@@ -345,12 +368,14 @@ fn a_removal_waits_for_space_and_more_replicas_without_it_are_refused() {
     let topic = cluster.create(4, None, |_| (2 * MIB, 0));
     cluster.join(3..5);
     cluster.settle();
+
     let refused = refuse_replicas(
         cluster.catalogue(),
         cluster.catalogue().channel_of(topic).unwrap(),
         5,
         &cluster.loads,
     );
+
     assert!(matches!(refused, Some(RemovalRefusal::NoSpace { .. })), "{refused:?}");
     cluster.apply(MetaCommand::DrainNode { node: NodeId(2) });
     cluster.settle();
@@ -359,6 +384,7 @@ fn a_removal_waits_for_space_and_more_replicas_without_it_are_refused() {
         !coming_moves(cluster.catalogue(), &cluster.model.alive, &cluster.loads).is_empty(),
         "it is not done"
     );
+
     cluster.disks.clear();
     cluster.settle();
     assert_eq!(cluster.catalogue().node_state(NodeId(2)), Some(NodeState::Removed));
@@ -372,6 +398,7 @@ fn obstacles_name_a_node_without_space_and_a_removal_without_a_target() {
     cluster.create(72, None, |_| (2 * MIB, 0));
     cluster.settle();
     assert_eq!(found(&cluster), BTreeSet::new());
+
     cluster.join(3..4);
     cluster.settle();
     assert!(found(&cluster).contains(&Obstacle::NoSpace { node: NodeId(3) }));
@@ -379,6 +406,7 @@ fn obstacles_name_a_node_without_space_and_a_removal_without_a_target() {
     cluster.apply(MetaCommand::DrainNode { node: NodeId(2) });
     cluster.settle();
     assert!(found(&cluster).contains(&Obstacle::NoTarget));
+
     cluster.disks.clear();
     cluster.settle();
     assert_eq!(found(&cluster), BTreeSet::new());
@@ -387,7 +415,8 @@ fn obstacles_name_a_node_without_space_and_a_removal_without_a_target() {
 #[test]
 fn replicas_change_for_one_channel_and_repeated_changes_use_no_more_groups() {
     let mut cluster = Cluster::new("", 5);
-    let (topic, other) = (cluster.create(4, None, |_| (MIB, 0)), cluster.create(5, None, |_| (MIB, 0)));
+    let topic = cluster.create(4, None, |_| (MIB, 0));
+    let other = cluster.create(5, None, |_| (MIB, 0));
     let mut groups = Vec::new();
     for count in [5, 1, 3].repeat(4) {
         cluster.apply(replicas(topic, count));
@@ -396,6 +425,7 @@ fn replicas_change_for_one_channel_and_repeated_changes_use_no_more_groups() {
         assert!(cluster.nodes_of_partitions(other).iter().all(|nodes| nodes.len() == 3));
         groups.push(cluster.catalogue().data_groups().count());
     }
+
     assert_eq!(groups[3], groups[11], "{groups:?}");
     cluster.apply(replicas(topic, 5));
     assert!(matches!(
@@ -413,6 +443,7 @@ fn fewer_replicas_keep_an_intact_copy_and_a_late_plan_takes_none_from_a_new_chan
     cluster.settle();
     assert!(matches!(cluster.refusal(replicas(topic, 5)), Refusal::TooFewNodesForReplicas { .. }));
     assert!(matches!(cluster.refusal(replicas(topic, 2)), Refusal::ReplicasOutOfRange { .. }));
+
     cluster.apply(replicas(topic, 1));
     let late = cluster.plan().remove(0);
     cluster.create(3, Some(3), |_| (MIB, 0));
@@ -420,6 +451,7 @@ fn fewer_replicas_keep_an_intact_copy_and_a_late_plan_takes_none_from_a_new_chan
     cluster.damaged = nodes([0, 1, 2]);
     cluster.settle();
     assert!(cluster.nodes_of_partitions(topic).iter().all(|nodes| nodes.len() == 3));
+
     cluster.damaged = nodes([0, 2]);
     cluster.settle();
     assert_eq!(cluster.nodes_of_partitions(topic), [[NodeId(1)]; 3]);
@@ -432,17 +464,21 @@ fn a_change_that_waits_for_a_node_holds_no_slot_and_can_be_undone() {
     cluster.apply(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true }));
     let topic = cluster.create(1, Some(3), |_| (MIB, 0));
     cluster.settle();
+
     let group = cluster.catalogue().channel_of(topic).unwrap().groups[0];
     let before = cluster.nodes_of(group);
     cluster.model.alive.remove(&(0..5).map(NodeId).find(|node| !before.contains(node)).unwrap());
     cluster.apply(replicas(topic, 5));
     cluster.plan_only();
     assert_eq!(cluster.nodes_of(group).len(), 4);
-    let (catalogue, alive) = (cluster.catalogue(), &cluster.model.alive);
+
+    let catalogue = cluster.catalogue();
+    let alive = &cluster.model.alive;
     assert!(!Round::new(catalogue, alive, &cluster.loads).changing.contains(&group));
     assert!(coming_moves(catalogue, alive, &cluster.loads).iter().all(|step| !step.under_way));
     cluster.apply(replicas(topic, 3));
     cluster.plan_only();
+
     let wanted = cluster.catalogue().group(group).unwrap().wanted();
     assert_eq!(wanted.map(|(_, one)| one.node).collect::<Vec<_>>(), before);
 }
@@ -454,12 +490,15 @@ fn a_lower_number_ends_needless_copies_and_keeps_the_complete_one() {
     cluster.apply(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true }));
     let topic = cluster.create(1, Some(1), |_| (MIB, 0));
     cluster.settle();
+
     let group = cluster.catalogue().channel_of(topic).unwrap().groups[0];
     cluster.apply(replicas(topic, 5));
     cluster.plan_only();
+
     let ids: Vec<_> = cluster.catalogue().group(group).unwrap().replicas.keys().copied().collect();
     assert_eq!(ids.len(), 5);
     cluster.apply(replicas(topic, 3));
+
     let only_new = MetaCommand::SetReplication { group, copies: 3, staying: [ids[1], ids[2], ids[3]].into() };
     assert_eq!(cluster.refusal(only_new), Refusal::StalePlan { group });
     cluster.plan_only();
@@ -473,12 +512,14 @@ fn a_higher_number_waits_until_the_voters_of_a_lower_one_have_left() {
     let mut cluster = Cluster::new("", 3);
     let topic = cluster.create(1, Some(3), |_| (MIB, 0));
     cluster.settle();
+
     let group = cluster.catalogue().channel_of(topic).unwrap().groups[0];
     for count in [1, 3] {
         cluster.apply(replicas(topic, count));
         cluster.plan_only();
         assert_eq!(cluster.catalogue().group(group).unwrap().replication, Replication::Fixed(1));
     }
+
     cluster.settle();
     assert_eq!(cluster.nodes_of(group).len(), 3);
 }
@@ -512,6 +553,7 @@ fn the_removal_of_a_dead_successor_that_no_node_can_replace_is_refused() {
     for _ in 0..2 {
         cluster.plan().into_iter().for_each(|command| cluster.apply(command));
     }
+
     let refused = refuse_removal(cluster.catalogue(), NodeId(3), &nodes([0, 1, 2]));
     assert!(matches!(refused, Some(RemovalRefusal::NoSuccessor { .. })), "{refused:?}");
 }
@@ -521,6 +563,7 @@ fn a_move_is_not_repeated_and_ends_if_its_target_fails() {
     let mut cluster = Cluster::new("", 3);
     cluster.join(3..4);
     cluster.report(1);
+
     let first = cluster.plan().remove(0);
     let MetaCommand::MoveReplica { group, to, .. } = first else { panic!("{first:?}") };
     cluster.apply(first.clone());
@@ -534,13 +577,15 @@ fn a_move_is_not_repeated_and_ends_if_its_target_fails() {
 #[test]
 fn a_pause_stops_the_balancing_but_no_rebuild() {
     let mut cluster = Cluster::new("", 3);
-    let (topic, single) = (cluster.create(72, None, |_| (MIB, 0)), cluster.create(3, Some(1), |_| (MIB, 0)));
+    let topic = cluster.create(72, None, |_| (MIB, 0));
+    let single = cluster.create(3, Some(1), |_| (MIB, 0));
     cluster.apply(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true }));
     cluster.join(3..6);
     cluster.settle();
     cluster.model.alive.remove(&NodeId(1));
     cluster.settle();
     assert_eq!(cluster.copied_bytes, 0);
+
     cluster.loads.dead = nodes([1]);
     cluster.settle();
     assert!(
@@ -550,6 +595,7 @@ fn a_pause_stops_the_balancing_but_no_rebuild() {
             .all(|nodes| nodes.len() == 3 && !nodes.contains(&NodeId(1)))
     );
     assert!(cluster.nodes_of_partitions(single).contains(&vec![NodeId(1)]), "its only copy is not given up");
+
     let meta = cluster.catalogue().group(GroupId::META).unwrap();
     assert!(!meta.is_voter(meta.on(NodeId(1)).unwrap().0));
 }
@@ -559,6 +605,7 @@ fn a_drained_node_leads_only_where_no_other_can_and_the_last_one_is_refused() {
     let mut cluster = Cluster::new("", 3);
     cluster.create(8, None, |_| (0, 0));
     cluster.create(3, Some(1), |_| (0, 0));
+
     let before = preferred_leaders(cluster.catalogue());
     let drain =
         |node, off| MetaCommand::ChangeBalance(BalanceChange::KeepLeadersOff { node: NodeId(node), off });
@@ -566,6 +613,7 @@ fn a_drained_node_leads_only_where_no_other_can_and_the_last_one_is_refused() {
     assert_eq!(cluster.settle(), 0);
     assert_eq!(cluster.sums(|_| 1).0.into_values().collect::<Vec<_>>(), [1, 1, 9]);
     assert_eq!(cluster.refusal(drain(2, true)), Refusal::LastLeadingNode { node: NodeId(2) });
+
     (0..2).for_each(|node| cluster.apply(drain(node, false)));
     assert_eq!(preferred_leaders(cluster.catalogue()), before);
     assert!(refuse_drain(cluster.catalogue(), NodeId(0), &nodes([0])).is_some(), "the others are down");
@@ -585,11 +633,13 @@ fn many_nodes_share_a_skewed_load_of_many_partitions_and_then_rest() {
         for _ in 0..channels {
             cluster.create(2_000, None, |_| (0, 0));
         }
+
         cluster.join(3..nodes);
         for (at, load) in (0_u64..).zip(cluster.logs.values_mut()) {
             let rate = 1_000 * MIB / (offset + at * 7_919 % (channels * 2_000));
             *load = (MIB + rate * 600, rate);
         }
+
         let plans = cluster.settle();
         let hot: Vec<LogId> =
             hot_partitions(cluster.catalogue(), &cluster.loads).iter().map(|one| one.log).collect();
@@ -598,6 +648,7 @@ fn many_nodes_share_a_skewed_load_of_many_partitions_and_then_rest() {
         let busiest = [(led, leads_hot), (written, stores_hot)].map(|(rates, hot)| {
             percents(&rates).into_iter().zip(hot.into_values()).filter(|(_, hot)| *hot == 0).max().unwrap().0
         });
+
         println!(
             "{plans} plans, {} groups, busiest {busiest:?} %",
             cluster.catalogue().data_groups().count()

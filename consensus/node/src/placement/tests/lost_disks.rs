@@ -28,7 +28,8 @@ fn a_wiped_node_gets_its_replicas_back() {
 fn a_group_that_was_only_on_a_lost_disk_blocks_no_node() {
     let mut model = Model::new(3, 1, 1);
     model.settle();
-    let (group, replication) = (model.catalogue.next_group(), Replication::fixed(1));
+    let group = model.catalogue.next_group();
+    let replication = Replication::fixed(1);
     model.apply(MetaCommand::CreateGroup { group, replication, nodes: vec![NodeId(1)] });
     model.settle();
     model.wipe(NodeId(1));
@@ -46,6 +47,7 @@ fn replicas_without_data_do_not_wait_for_a_lost_disk() {
         let group = model.catalogue.next_group();
         let replication = if has_begun { Replication::fixed(1) } else { Replication::Auto };
         model.apply(MetaCommand::CreateGroup { group, replication, nodes: on });
+
         if has_begun {
             model.settle();
             let place = |node| MetaCommand::PlaceReplica { group, node, want: Want::Voter };
@@ -55,6 +57,7 @@ fn replicas_without_data_do_not_wait_for_a_lost_disk() {
         } else {
             model.wipe(NodeId(1));
         }
+
         assert!(model.catalogue.is_group_lost(group));
         assert!(model.catalogue.group(group).unwrap().replicas.is_empty());
     }
@@ -64,10 +67,15 @@ fn replicas_without_data_do_not_wait_for_a_lost_disk() {
 /// replicas of it, which waited for a leader forever.
 #[test]
 fn a_lost_group_gets_no_new_replicas() {
-    let (here, there, ours, group) = (NodeId(0), NodeId(1), GroupId(1), GroupId(2));
+    let here = NodeId(0);
+    let there = NodeId(1);
+    let ours = GroupId(1);
+    let group = GroupId(2);
     let mut catalogue = Catalogue::genesis(&[ours, group], &[here, there]);
     catalogue.apply(MetaCommand::RetireReplica { group, replica: ReplicaId(1) });
-    let (index, voters) = (RaftIndex(5), vec![ReplicaId(2)]);
+
+    let index = RaftIndex(5);
+    let voters = vec![ReplicaId(2)];
     catalogue.apply(MetaCommand::ReportMembers {
         group,
         index,

@@ -75,10 +75,12 @@ impl Model {
             commits_all: false,
             zones: zones.map(|(node, zone)| (node, zone.to_string())).collect(),
         };
+
         for node in genesis {
             let record = model.record(node);
             assert_eq!(model.catalogue.apply(MetaCommand::RegisterNode(record)), Outcome::NodeRegistered);
         }
+
         for group in data.into_iter().chain([GroupId::META]) {
             model.begin(group);
         }
@@ -96,6 +98,7 @@ impl Model {
         self.drawn += 1;
         let incarnation = Incarnation(self.drawn);
         self.incarnations.insert(node, incarnation);
+
         let at = || "127.0.0.1:1".to_owned();
         NodeRecord {
             node,
@@ -127,6 +130,7 @@ impl Model {
         if matches!(outcome, Outcome::Refused(_)) {
             assert_eq!(self.catalogue, before, "{said}: {outcome:?}");
         }
+
         for group in before.next_group().get()..self.catalogue.next_group().get() {
             self.begin(GroupId(group));
         }
@@ -146,7 +150,8 @@ impl Model {
         self.zones.remove(&node);
         self.zones.extend((zone != '-').then(|| (node, zone.to_string())));
         if let Some(known) = self.catalogue.node(node).cloned() {
-            let (boot_epoch, zone) = (BootEpoch(known.boot_epoch.get() + 1), self.zones.get(&node).cloned());
+            let boot_epoch = BootEpoch(known.boot_epoch.get() + 1);
+            let zone = self.zones.get(&node).cloned();
             self.apply(MetaCommand::RegisterNode(NodeRecord { boot_epoch, zone, ..known }));
         }
     }
@@ -283,6 +288,7 @@ impl Model {
         if self.draw(8) == 0 {
             self.groups.get_mut(&group).unwrap().leader = None;
         }
+
         let Some(status) = self.status(group) else { return };
         // Entries reach a random member.
         let all: Vec<ReplicaId> = status.members.all().collect();
@@ -291,6 +297,7 @@ impl Model {
         let of = self.groups.get_mut(&group).unwrap();
         of.caught_up.insert(lucky);
         of.index += 1;
+
         match step {
             Step::Change(change) => self.change(group, &change),
             Step::HandOver(node) => {
@@ -318,17 +325,20 @@ impl Model {
                 members.replicas.push((*replica, *node));
                 of.caught_up.remove(replica);
             }
+
             for replica in &change.promote {
                 assert!(members.learners.contains(replica) && of.caught_up.contains(replica));
                 members.learners.retain(|learner| learner != replica);
                 members.voters.push(*replica);
             }
+
             let leader = of.leader.unwrap();
             for replica in change.demote.iter().chain(&change.remove) {
                 assert_ne!(*replica, leader, "a leader transfers its leadership first");
                 members.voters.retain(|voter| voter != replica);
                 members.learners.retain(|learner| learner != replica);
             }
+
             members.learners_next = change.demote.clone();
             members.voters.sort_unstable();
             if members.voters != before {
@@ -337,6 +347,7 @@ impl Model {
                 members.learners.append(&mut members.learners_next);
             }
         }
+
         members.learners.sort_unstable();
         let left: BTreeSet<ReplicaId> = members.all().collect();
         members.replicas.retain(|(replica, _)| left.contains(replica));
@@ -357,9 +368,11 @@ impl Model {
             let of = self.draw(able.len());
             leader = Some(able[of]);
         }
+
         let of = self.groups.get_mut(&group).unwrap();
         of.leader = leader;
-        let (replica, index) = (leader?, RaftIndex(of.index));
+        let replica = leader?;
+        let index = RaftIndex(of.index);
         let of = &self.groups[&group];
         let peers = members.replicas.iter().filter(|(id, _)| *id != replica).map(|(id, node)| PeerStatus {
             replica: *id,
@@ -369,6 +382,7 @@ impl Model {
             learner: members.learners.contains(id),
             caught_up: of.caught_up.contains(id) && self.runs(group, *id, *node),
         });
+
         Some(GroupStatus {
             group,
             replica,
@@ -431,6 +445,7 @@ impl Model {
             let on: BTreeSet<NodeId> = of.replicas.iter().map(|(_, node)| *node).collect();
             assert_eq!(on.len(), of.replicas.len(), "group {group}: two replicas on one node: {of:?}");
         }
+
         let states = self.catalogue.members().map(|(_, node)| node.state);
         assert!(states.into_iter().all(|state| matches!(state, NodeState::Active | NodeState::Removed)));
         let spread = self.spread();

@@ -21,7 +21,8 @@ fn ready(model: &mut Model, node: u64, held: u64) -> Option<ReplicaReadiness> {
 /// The same for any group.
 fn ready_in(model: &mut Model, group: GroupId, node: u64, held: u64) -> Option<ReplicaReadiness> {
     let known = model.catalogue.node(NodeId(node)).unwrap();
-    let (incarnation, boot_epoch) = (known.incarnation, known.boot_epoch);
+    let incarnation = known.incarnation;
+    let boot_epoch = known.boot_epoch;
     let own = Identity { cluster: ClusterId(1), node: NodeId(node), incarnation, boot_epoch };
     let leader = GroupStatus { committed: RaftIndex(9), ..model.status(group).unwrap() };
     let wanted = model.catalogue.replica_on(group, own.node, incarnation);
@@ -76,11 +77,13 @@ fn the_move_of_an_only_voter_is_not_ignored() {
     let replication = Replication::Fixed(1);
     model.apply(MetaCommand::CreateGroup { group, replication, nodes: vec![NodeId(0)] });
     model.settle();
+
     let from = model.voters(group).into_iter().next().unwrap().get();
     assert_eq!(ready_in(&mut model, group, from, 9).unwrap().missing, None);
     let to = (from + 1) % 3;
     model.apply(MetaCommand::PlaceReplica { group, node: NodeId(to), want: Want::Voter });
     assert!(ready_in(&mut model, group, to, 9).unwrap().missing.is_some());
+
     model.settle();
     let nodes = (0..3).filter_map(|node| ready_in(&mut model, group, node, 9));
     assert_eq!(nodes.map(|found| found.missing).collect::<Vec<_>>(), [None]);
@@ -93,9 +96,11 @@ fn the_move_of_an_only_voter_is_not_ignored() {
 fn a_new_group_that_has_lost_a_member_needs_its_replacement() {
     let mut model = Model::new(3, 1, 1);
     model.settle();
-    let (group, nodes) = (model.catalogue.next_group(), (0..3).map(NodeId).collect());
+    let group = model.catalogue.next_group();
+    let nodes = (0..3).map(NodeId).collect();
     model.apply(MetaCommand::CreateGroup { group, replication: Replication::Auto, nodes });
     assert_eq!(ready_in(&mut model, group, 1, 0), None, "a new group has no records");
+
     model.wipe(NodeId(1));
     let replacement = MetaCommand::PlaceReplica { group, node: NodeId(1), want: Want::Voter };
     if model.catalogue.group(group).unwrap().on(NodeId(1)).is_none() {
@@ -123,9 +128,11 @@ fn a_further_replica_of_a_channel_is_ignored_until_the_group_loses_one() {
     for (before, copies) in [(1_u32, 3), (1, 5), (3, 5)] {
         let mut model = Model::new(5, 1, 1);
         model.settle();
-        let (group, nodes) = (model.catalogue.next_group(), (0..u64::from(before)).map(NodeId).collect());
+        let group = model.catalogue.next_group();
+        let nodes = (0..u64::from(before)).map(NodeId).collect();
         model.apply(MetaCommand::CreateGroup { group, replication: Replication::Fixed(before), nodes });
         model.settle();
+
         let voters = model.voters(group);
         let spare = (0..5).find(|node| !voters.contains(&NodeId(*node))).unwrap();
         let staying = model.members(group).voters.iter().copied().collect();

@@ -13,7 +13,8 @@ fn settled(layout: &str, seed: u64) -> Model {
 }
 
 fn create_channel(model: &mut Model, replicas: u32) {
-    let (name, uuid) = (format!("with-{replicas}"), ChannelUuid(replicas.into()));
+    let name = format!("with-{replicas}");
+    let uuid = ChannelUuid(replicas.into());
     let new = NewChannel { name, uuid, partitions: 2, replicas: Some(replicas), segment_bytes: 1 << 20 };
     model.apply(MetaCommand::create(vec![new]));
 }
@@ -40,7 +41,8 @@ fn check_spread(model: &Model) {
     let catalogue = &model.catalogue;
     for (group, _) in catalogue.groups() {
         let voters = model.voters(group);
-        let (count, most) = (voters.len(), most_in_a_zone(catalogue, voters));
+        let count = voters.len();
+        let most = most_in_a_zone(catalogue, voters);
         assert_eq!(Some(most), best(catalogue, count), "group {group}: {:?}", model.voters(group));
         assert!(group != GroupId::META || best(catalogue, 3) != Some(1) || most * 2 < count);
     }
@@ -75,6 +77,7 @@ fn a_growing_cluster_survives_the_loss_of_a_zone_at_every_step() {
                 );
             }
         }
+
         model.settle();
         assert!(model.spread()[3..].iter().all(|replicas| *replicas > 0), "{:?}", model.spread());
     }
@@ -98,12 +101,14 @@ fn fail_during_a_move(failing: &[NodeId]) {
     let mut model = Model::in_zones("abbca", 4, 4, 7);
     model.settle();
     model.join(NodeId(4));
+
     let is_swapping = |model: &Model| {
         let mut groups = model.catalogue.groups();
         groups.any(|(_, placement)| {
             placement.replicas.values().any(|one| one.want == tidelog_state::cluster::Want::Gone)
         })
     };
+
     for _ in 0..1_000 {
         if is_swapping(&model) {
             model.alive.retain(|node| !failing.contains(node));
@@ -120,7 +125,8 @@ fn fail_during_a_move(failing: &[NodeId]) {
 /// Regression: a new voter took the place of the first one that was to leave, which was that of the waiting move.
 #[test]
 fn a_second_move_swaps_the_voter_of_its_own_zone() {
-    let (mut model, group) = (settled("abcabc", 7), GroupId(1));
+    let mut model = settled("abcabc", 7);
+    let group = GroupId(1);
     let voters = model.members(group).voters.clone();
     let moves = [voters[0], voters[1]].map(|replica| {
         let from = model.members(group).node_of(replica).unwrap();
@@ -129,6 +135,7 @@ fn a_second_move_swaps_the_voter_of_its_own_zone() {
         model.apply(MetaCommand::RetireReplica { group, replica });
         [from, to]
     });
+
     model.alive.retain(|node| !moves[0].contains(node));
     (0..200).for_each(|_| model.step_group(group));
     assert!(model.voters(group).contains(&moves[1][1]), "the second move has ended");
@@ -145,6 +152,7 @@ fn moves_to_a_failed_node_block_no_removal() {
         model.join(node);
         model.apply(MetaCommand::PlaceReplica { group: GroupId::META, node, want: Want::Learner });
     }
+
     (0..200).for_each(|_| model.step_group(GroupId::META));
     for group in (1..=16).map(GroupId) {
         let replica = model.members(group).replica_on(NodeId(0)).unwrap();
@@ -188,17 +196,20 @@ fn a_removal_that_would_leave_too_few_zones_is_refused() {
 fn a_misspelled_zone_is_refused_at_a_restart_and_at_a_join_and_changes_nothing() {
     let mut model = settled("abc", 7);
     model.apply(MetaCommand::AddZone { zone: "frankfurt".to_owned() });
-    let (zone, zones) = (Some("frankfrut".to_owned()), BTreeSet::from(["frankfrut".to_owned()]));
+    let zone = Some("frankfrut".to_owned());
+    let zones = BTreeSet::from(["frankfrut".to_owned()]);
     let restarted = NodeRecord { zone, zones, ..model.catalogue.node(NodeId(1)).unwrap().clone() };
     let wiped = NodeRecord { incarnation: Incarnation(999), ..restarted.clone() };
     let new = NodeRecord { node: NodeId(3), ..wiped.clone() };
     let mut catalogue = model.catalogue.clone();
+
     for command in
         [MetaCommand::RegisterNode(restarted), MetaCommand::JoinNode(wiped), MetaCommand::JoinNode(new)]
     {
         let Outcome::Refused(refusal) = catalogue.apply(command) else { panic!("accepted") };
         assert!(refusal.to_string().contains("did you mean `frankfurt`?"), "{refusal}");
     }
+
     let in_use = Refusal::ZoneInUse { zone: "b".to_owned(), node: NodeId(1) };
     assert_eq!(catalogue.apply(MetaCommand::RemoveZone { zone: "b".to_owned() }), Outcome::Refused(in_use));
     assert_eq!(catalogue, model.catalogue);

@@ -45,7 +45,9 @@ impl NodeHandle {
     /// loads for that. `None` if the node stops.
     pub async fn coming_moves(&self) -> Option<Vec<Move>> {
         let turn = Arc::clone(&self.shared.load.dry_run).lock_owned().await;
-        let (catalogue, alive, loads) = (self.catalogue(), self.connected(), self.loads());
+        let catalogue = self.catalogue();
+        let alive = self.connected();
+        let loads = self.loads();
         let dry_run = async move {
             let _turn = turn;
             placement::coming_moves(&catalogue, &alive, &loads)
@@ -56,10 +58,12 @@ impl NodeHandle {
     /// The answer to [`Question::Load`]. `None` while an earlier measurement waits for the disk.
     pub(super) async fn load_report(&self) -> Option<LoadReport> {
         let mut meter = Arc::clone(&self.shared.load.meter).try_lock_owned().ok()?;
-        let (catalogue, statuses, readers, now) =
-            (self.catalogue(), self.group_status(), self.readers().clone(), self.clock().now());
-        let (free_bytes, free_bytes_min) =
-            (self.shared.metrics.free_bytes.get(), self.shared.load.free_bytes_min);
+        let catalogue = self.catalogue();
+        let statuses = self.group_status();
+        let readers = self.readers().clone();
+        let now = self.clock().now();
+        let free_bytes = self.shared.metrics.free_bytes.get();
+        let free_bytes_min = self.shared.load.free_bytes_min;
         let is_full = self.shared.full_disks.is_full(self.identity().node);
         let report = async move {
             let mut logs = meter.measure(&readers, now);
@@ -69,6 +73,7 @@ impl NodeHandle {
             logs.retain(|report| {
                 group_of(report.log, &catalogue, &readers).is_some_and(|group| led.contains(&group))
             });
+
             let mut damaged = damaged_groups(&readers, &catalogue);
             damaged
                 .extend(statuses.iter().filter(|status| status.halted.is_some()).map(|status| status.group));
@@ -100,7 +105,9 @@ impl NodeHandle {
 
     /// For how long no node has joined, left, failed or returned.
     fn unchanged_for(&self, known: &mut Members) -> Duration {
-        let (catalogue, connected, now) = (self.catalogue(), self.connected(), self.clock().now());
+        let catalogue = self.catalogue();
+        let connected = self.connected();
+        let now = self.clock().now();
         let members: Vec<_> =
             catalogue.members().map(|(node, one)| (node, one.state, connected.contains(&node))).collect();
         if known.0 != members {
@@ -112,15 +119,20 @@ impl NodeHandle {
     async fn run_round(&self, nodes_change: bool) {
         let asked_with = self.catalogue();
         let reports = self.collect_reports().await;
-        let (catalogue, known, now) = (self.catalogue(), self.loads(), self.clock().now());
-        let (planned_with, connected, dead) =
-            (Arc::clone(&catalogue), self.connected(), self.dead_nodes(&catalogue));
+        let catalogue = self.catalogue();
+        let known = self.loads();
+        let now = self.clock().now();
+        let planned_with = Arc::clone(&catalogue);
+        let connected = self.connected();
+        let dead = self.dead_nodes(&catalogue);
         let planning = async move {
             let mut loads = Loads::clone(&known);
-            (loads.dead, loads.nodes_change) = (dead, nodes_change);
+            loads.dead = dead;
+            loads.nodes_change = nodes_change;
             loads.add_round(&catalogue, reports, now);
             (placement::plan_round(&asked_with, &catalogue, &connected, &loads), loads)
         };
+
         let Ok((commands, loads)) = self.shared.executor.start_blocking(planning).await else { return };
         *locked(&self.shared.load.known) = Arc::new(loads);
         let current = self.catalogue();
@@ -130,9 +142,11 @@ impl NodeHandle {
     }
 
     async fn collect_reports(&self) -> BTreeMap<NodeId, LoadReport> {
-        let (executor, mut reports) = (&self.shared.executor, BTreeMap::new());
+        let executor = &self.shared.executor;
+        let mut reports = BTreeMap::new();
         let own = executor.timeout(ANSWER_MAX, self.load_report()).await;
         reports.extend(own.ok().flatten().map(|report| (self.identity().node, report)));
+
         let asked = self.ask_peers(Question::Load, |peer, report: LoadReport| {
             reports.insert(peer, report);
             None::<()>
@@ -146,7 +160,8 @@ impl NodeHandle {
         let Some(limit) = catalogue.balance().rebuild_after_ms.map(Duration::from_millis) else {
             return BTreeSet::new();
         };
-        let (gone, connected) = (self.gone_nodes(), self.connected());
+        let gone = self.gone_nodes();
+        let connected = self.connected();
         let overdue = self.absences().into_iter().filter(|(_, time)| *time >= limit).map(|(node, _)| node);
         overdue.filter(|node| gone.contains(node) && !connected.contains(node)).collect()
     }
@@ -160,6 +175,7 @@ impl NodeHandle {
             } else {
                 tracing::info!(?command, "proposing a placement to the meta group");
             }
+
             let command = command.caused_by(self.cause(None));
             proposed.push(self.shared.executor.start(self.submit(
                 GroupId::META,
@@ -188,6 +204,7 @@ fn unstarted_children(
         };
         children.extend(splits.all().iter().map(|split| split.plan.child).filter(is_voter));
     }
+
     children.retain(|child| readers.queues(*child).is_none());
     children
 }

@@ -143,6 +143,7 @@ impl NodeHandle {
                 executor.sleep(PAUSE).await;
             }
         };
+
         let through_peers = async {
             if self.leader(GroupId::META).is_some() {
                 executor.sleep(PEER_PAUSE).await;
@@ -154,6 +155,7 @@ impl NodeHandle {
                 executor.sleep(PEER_PAUSE).await;
             }
         };
+
         tokio::select! {
             biased;
             index = own => index,
@@ -169,12 +171,14 @@ impl NodeHandle {
 
     /// Confirms the catalogue regularly, for ever.
     pub(in crate::runtime) async fn confirm_regularly(self) {
-        let (executor, clock) = (&self.shared.executor, &self.shared.clock);
+        let executor = &self.shared.executor;
+        let clock = &self.shared.clock;
         let started = clock.now();
         // Indexes that are not applied yet, with the times of their questions. On a busy node, apply
         // may always be a few questions behind.
         let mut awaited: VecDeque<(Duration, RaftIndex)> = VecDeque::new();
         let mut is_reported = false;
+
         loop {
             let asked = clock.now();
             awaited.retain(|(at, _)| asked.saturating_sub(*at) < VALID);
@@ -182,13 +186,16 @@ impl NodeHandle {
                 awaited.push_back((asked, index));
                 self.wait_applied(GroupId::META, index, INTERVAL).await.unwrap_or_default();
             }
+
             let applied = self.applied(GroupId::META);
             while let Some((at, _)) = awaited.pop_front_if(|(_, index)| *index <= applied) {
                 self.note_confirmation(at);
             }
+
             if self.report_confirmation(started, &mut is_reported) {
                 self.give_up_leadership();
             }
+
             let is_new = self.shared.confirmed.at().is_none() && asked.saturating_sub(started) < VALID;
             executor.sleep(if is_new { PAUSE } else { INTERVAL }).await;
         }
@@ -200,7 +207,9 @@ impl NodeHandle {
         let age = self.confirmation_age().unwrap_or_else(|| self.clock().now().saturating_sub(started));
         let age = if self.is_only_node() { Duration::ZERO } else { age };
         self.shared.metrics.catalogue_age_s.set(age.as_secs());
-        let (is_cut_off, hangs) = (age >= VALID, self.apply_hangs());
+
+        let is_cut_off = age >= VALID;
+        let hangs = self.apply_hangs();
         let was_reported = std::mem::replace(is_reported, is_cut_off || hangs.is_some());
         match (was_reported, *is_reported, hangs) {
             (false, true, Some(hangs)) => tracing::error!("{hangs}"),

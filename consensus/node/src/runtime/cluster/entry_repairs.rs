@@ -92,6 +92,7 @@ impl Attempts {
             if waiting.is_empty() {
                 return;
             }
+
             for (group, replica) in waiting {
                 if let Err(reason) = self.attempt(group, replica).await {
                     tracing::warn!(%group, %replica, "cannot give up a damaged replica yet: {reason}");
@@ -109,6 +110,7 @@ impl Attempts {
         if self.node.catalogue().is_lost(group, replica) {
             return self.give_up(Arc::new(damaged)).await;
         }
+
         let fetched = self.fetch(&mut damaged).await;
         let damaged = Arc::new(damaged);
         if fetched == Fetched::Everything {
@@ -119,10 +121,12 @@ impl Attempts {
                 }
             }
         }
+
         let is_lost = fetched == Fetched::NobodyHelps && !damaged.has_refusals();
         if !is_lost && !self.node.may_replace(group, replica).await {
             return Ok(());
         }
+
         let now = self.node.clock().now();
         let since = since.unwrap_or(now);
         if now.saturating_sub(since) >= PATIENCE {
@@ -151,7 +155,8 @@ impl Attempts {
     async fn repair(&self, damaged: &Arc<DamagedLog>) -> Result<(), ReplicaError> {
         let replicas = self.replicas.lock().await;
         if replicas.rewrite(Arc::clone(damaged), DamagedLog::repaired).await? {
-            let ((group, _), (copied, discarded)) = (damaged.replica(), damaged.counts());
+            let (group, _) = damaged.replica();
+            let (copied, discarded) = damaged.counts();
             self.node.shared.metrics.repaired_entries.inc_by(copied);
             self.node.shared.metrics.unreadable_repairs.inc_by(u64::from(damaged.has_refusals()));
             self.node.shared.metrics.discarded_entries.inc_by(discarded);
@@ -164,7 +169,8 @@ impl Attempts {
     }
 
     async fn give_up(&self, damaged: Arc<DamagedLog>) -> Result<(), ReplicaError> {
-        let ((group, _), replicas) = (damaged.replica(), self.replicas.lock().await);
+        let (group, _) = damaged.replica();
+        let replicas = self.replicas.lock().await;
         if replicas.rewrite(damaged, |damaged, _| Ok(damaged.given_up())).await? {
             self.report(&format!("cannot repair the raft log of raft group {group}, so its replica is lost"));
         }

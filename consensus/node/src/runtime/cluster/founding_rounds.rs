@@ -45,6 +45,7 @@ pub(super) async fn advance(node: &NodeHandle, replicas: &Mutex<Replicas>) -> Re
         Phase::Duplicate => return Err(Waiting::Duplicate),
         Phase::Joining | Phase::Founder(_) | Phase::Member => return Ok(Next::Register),
     };
+
     let genesis = match ask_all(node, false).await {
         FoundingAction::Wait(waiting) => {
             count_refusal(node, replicas, round, false).await?;
@@ -108,11 +109,13 @@ async fn ask_all(node: &NodeHandle, confirms: bool) -> FoundingAction {
             async move { asking.ask::<Standing>(peer, Question::Standing(confirms), ANSWER_MAX).await };
         (peer, node.shared.executor.start(asked))
     };
+
     let asked: Vec<_> = peers.into_iter().map(|(hello, _)| ask(hello.node)).collect();
     let mut answers = BTreeMap::new();
     for (peer, answer) in asked {
         answers.extend(answer.await.ok().flatten().map(|standing| (peer, standing)));
     }
+
     let identity = node.identity();
     let plan = &node.shared.founding.plan;
     let verdict = judge(identity.node, identity.incarnation, &plan.hosts, &answers);
@@ -121,7 +124,8 @@ async fn ask_all(node: &NodeHandle, confirms: bool) -> FoundingAction {
 
 async fn begin(node: &NodeHandle, replicas: &Mutex<Replicas>, genesis: Genesis) -> Result<Next, Waiting> {
     let replicas = replicas.lock().await;
-    let (engine, raft_log) = (Arc::clone(&replicas.engine), Arc::clone(&replicas.raft_log));
+    let engine = Arc::clone(&replicas.engine);
+    let raft_log = Arc::clone(&replicas.raft_log);
     let taken = genesis.clone();
     let replica = on_disk(node, move || take(&engine, raft_log.as_ref(), &taken)).await?;
     let begun = replicas.begin(GroupId::META, replica, None).await;

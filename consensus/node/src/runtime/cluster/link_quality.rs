@@ -119,6 +119,7 @@ impl Link {
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
+
         self.samples.push_back(Sample { round_trip: now.round_trip, loss_ppm });
         let is_bad = self.grade(now.node) == Grade::Bad;
         self.probation_rounds =
@@ -134,6 +135,7 @@ impl Link {
         if self.samples.len() < SAMPLES_MIN {
             return None;
         }
+
         let round_trip = self.samples.iter().map(|sample| sample.round_trip).min()?;
         let mut losses: Vec<u64> = self.samples.iter().map(|sample| sample.loss_ppm).collect();
         losses.sort_unstable();

@@ -45,8 +45,10 @@ impl LoadMeter {
         let mut reports = Vec::new();
         self.at = now;
         for reader in readers.all() {
-            let (log, appended) = (reader.log(), reader.appended_bytes());
+            let log = reader.log();
+            let appended = reader.appended_bytes();
             while last.next_if(|(other, _)| *other < log).is_some() {}
+
             let known = last.next_if(|(other, _)| *other == log);
             // The counter of a log that was opened again begins at zero.
             let before = known.and_then(|(_, known)| Some((known, appended.checked_sub(known.appended)?)));
@@ -60,6 +62,7 @@ impl LoadMeter {
                     Measured { appended, sized: (now, content(&reader)), bytes: reader.file_bytes() }
                 }
             };
+
             let bytes_per_second =
                 before.and_then(|(_, growth)| growth.saturating_mul(1_000).checked_div(elapsed_ms));
             reports.push(LogReport { log, bytes: measured.bytes, bytes_per_second });

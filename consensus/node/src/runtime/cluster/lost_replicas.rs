@@ -57,10 +57,13 @@ impl LostReplicas {
         if node.status(GroupId::META).is_some_and(is_behind) {
             return;
         }
+
         let is_lost = |status: &&Arc<GroupStatus>| status.halted.as_ref().is_some_and(HaltReason::lost_state);
         for status in node.group_status().iter().filter(is_lost) {
-            let (group, replica, now, catalogue) =
-                (status.group, status.replica, node.clock().now(), node.catalogue());
+            let group = status.group;
+            let replica = status.replica;
+            let now = node.clock().now();
+            let catalogue = node.catalogue();
             let logs: Vec<LogId> = catalogue.channels().flat_map(|channel| channel.logs_on(group)).collect();
             let is_shown = status.durable.index > RaftIndex::ZERO;
             let suffices = |last: &Reading| {
@@ -68,15 +71,18 @@ impl LostReplicas {
                     && last.logs == logs
                     && (is_shown || now.saturating_sub(last.at) < READ_AGAIN)
             };
+
             if self.read.get(&group).is_some_and(suffices) {
                 continue;
             }
+
             self.read.insert(group, Reading { replica, at: now, logs });
             // No other task starts a replica meanwhile.
             let replicas = replicas.lock().await;
             match replicas.remains(group, replica, catalogue, node.needs_rejoin()).await {
                 Ok(Some(remains)) if node.status(group).as_ref() == Some(status) => {
-                    let (durable, committed) = (remains.last, remains.committed);
+                    let durable = remains.last;
+                    let committed = remains.committed;
                     node.shared.published.publish([GroupStatus {
                         durable,
                         committed,
@@ -99,7 +105,8 @@ impl LostReplicas {
         statuses: &[Arc<GroupStatus>],
     ) {
         self.asks.retain(|_, ask| is_running(ask));
-        let (now, mut due) = (node.clock().now(), Vec::new());
+        let now = node.clock().now();
+        let mut due = Vec::new();
         for status in statuses.iter().filter(|status| status.group != GroupId::META) {
             let Some(command) = succession(catalogue, status) else { continue };
             let asked = self.asked.get(&status.group).copied();
@@ -109,6 +116,7 @@ impl LostReplicas {
                 due.push((asked, status.group, status.replica, command));
             }
         }
+
         due.sort_by_key(|(asked, ..)| *asked);
         for (_, group, replica, command) in due.into_iter().take(ASKS_MAX.saturating_sub(self.asks.len())) {
             let asking = node.clone();
@@ -128,12 +136,14 @@ impl LostReplicas {
 /// longer wants the replica, or if it is the only voter, so that no other replica has the data.
 #[must_use]
 pub(crate) fn succession(catalogue: &Catalogue, status: &GroupStatus) -> Option<MetaCommand> {
-    let (group, lost) = (status.group, status.replica);
+    let group = status.group;
+    let lost = status.replica;
     status.halted.as_ref().filter(|reason| reason.lost_state())?;
     let placement = catalogue.group(group)?;
     if catalogue.only_voter(group) == Some(lost) {
         return None;
     }
+
     let named = placement.wanted().any(|(id, replica)| id == lost && replica.incarnation != UNBOUND);
     named.then_some(MetaCommand::ReplaceReplica { group, lost })
 }

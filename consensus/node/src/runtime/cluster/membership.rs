@@ -134,6 +134,7 @@ impl Membership {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 () = self.run_pass() => {}
             }
+
             // The next pass sees all changes that happen meanwhile.
             tokio::select! {
                 biased;
@@ -141,6 +142,7 @@ impl Membership {
                 () = executor.sleep(PACE) => {}
             }
             self.state.asks.retain_mut(is_running);
+
             let idle = if self.state.recheck_soon { RECHECK } else { IDLE };
             // Reports come before changes: only this branch handles them, but each pass sees all
             // changes.
@@ -156,23 +158,28 @@ impl Membership {
     }
 
     async fn run_pass(&mut self) {
-        let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
+        let catalogue = self.node.catalogue();
+        let statuses = self.node.group_status();
         self.update_transport(&catalogue);
         self.state.recent_starts.observe(&catalogue, self.node.clock().now());
         if self.node.is_retired() {
             return self.node.halt_retired_replicas();
         }
+
         self.report_full_disk();
         self.state.lost.publish_remains(&self.node, &self.replicas).await;
         if self.node.needs_rejoin() {
             return;
         }
+
         self.state.recheck_soon |= self.change_replicas().await;
         self.finish_splits().await;
         self.resume_stopped().await;
         self.state.entry_repairs.start_due(&self.node, &self.replicas);
         self.state.lost.replace(&self.node, &catalogue, &statuses);
-        let (now, readers) = (self.node.clock().now(), &self.node.shared.readers);
+
+        let now = self.node.clock().now();
+        let readers = &self.node.shared.readers;
         self.state.repairs.start_due(
             self.node.shared.executor.as_ref(),
             now,
@@ -183,6 +190,7 @@ impl Membership {
         );
         self.node.shared.peer_views.known().unreadable.clone_from(&self.state.repairs.unreadable);
         self.lead(&catalogue, &statuses);
+
         // The steps for these groups become due by time alone.
         let halted = statuses.iter().any(|status| status.halted.is_some());
         self.state.recheck_soon |= halted || !self.state.kept_up.is_empty();
@@ -198,6 +206,7 @@ impl Membership {
             return;
         };
         let first_named = before.named_at == RaftIndex::ZERO && directory.named_at > RaftIndex::ZERO;
+
         // The index rises with every entry. A new index alone does not matter to the transport.
         let same = before.nodes == directory.nodes
             && before.origin == directory.origin
@@ -224,12 +233,14 @@ impl Membership {
     async fn change_replicas(&self) -> bool {
         // Read the statuses with the lock held: another task may be replacing a replica.
         let replicas = self.replicas.lock().await;
-        let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
+        let catalogue = self.node.catalogue();
+        let statuses = self.node.group_status();
         let identity = self.node.identity();
         let running: BTreeMap<GroupId, ReplicaId> =
             statuses.iter().map(|status| (status.group, status.replica)).collect();
         let changes = placement::local(&catalogue, identity.node, identity.incarnation, &running);
         let mut awaits_split = false;
+
         for (group, replica, start_as) in changes.start {
             // A recovery has made this replica the only voter. Its first report cancels the replacement.
             let is_only_voter = |status: Arc<GroupStatus>| {
@@ -238,18 +249,21 @@ impl Membership {
             if self.node.status(group).is_some_and(is_only_voter) {
                 continue;
             }
+
             let genesis = catalogue.group(group).filter(|_| start_as == StartAs::Genesis);
             let begun = match replicas.claim_logs(&catalogue, group).await {
                 Ok(()) => replicas.begin(group, replica, genesis).await,
                 refused => refused,
             };
             note_attempt("membership", format_args!("raft group {group}"), begun.as_ref().err());
+
             match begun {
                 Ok(()) => {}
                 Err(ReplicaError::AwaitsSplit { .. }) => awaits_split = true,
                 Err(reason) => tracing::warn!(%group, %replica, "cannot start a replica yet: {reason}"),
             }
         }
+
         for group in changes.stop {
             let ended = replicas.end(group).await;
             note_attempt("membership", format_args!("raft group {group}"), ended.as_ref().err());
@@ -266,7 +280,9 @@ impl Membership {
         if self.node.may_be_retired() {
             return;
         }
-        let (replicas, catalogue) = (self.replicas.lock().await, self.node.catalogue());
+
+        let replicas = self.replicas.lock().await;
+        let catalogue = self.node.catalogue();
         for (group, placement) in catalogue.groups().filter(|(group, _)| catalogue.parent(*group).is_some()) {
             if let Some(status) = self.node.status(group) {
                 let is_first = placement.genesis.iter().any(|(first, _)| *first == status.replica);
@@ -305,6 +321,7 @@ impl Membership {
         if !self.node.may_replace(group, replica).await {
             return;
         }
+
         let shown = self.node.status(group).filter(|status| status.replica == replica);
         if let Some(reason) = shown.and_then(|status| status.halted.clone()) {
             let status = GroupStatus::halted(group, replica, reason.replaceable());
@@ -315,7 +332,8 @@ impl Membership {
     /// Whether `step` is due. Then it counts as taken. A member change has several steps. Each is
     /// due as soon as the group shows the result of the previous one.
     fn take_step(&mut self, status: &GroupStatus, step: &Step) -> bool {
-        let (now, step) = (self.node.clock().now(), discriminant(step));
+        let now = self.node.clock().now();
+        let step = discriminant(step);
         let is_waiting = |acted: &Acted| {
             acted.step == step && acted.members == status.members && now.saturating_sub(acted.at) < AGAIN
         };
@@ -324,6 +342,7 @@ impl Membership {
             let members = status.members.clone();
             self.state.acted.insert(status.group, Acted { at: now, step, members });
         }
+
         // If the step has no effect, nothing else starts the next pass.
         self.state.recheck_soon = true;
         due
@@ -332,7 +351,8 @@ impl Membership {
     /// Sends reports of the apply thread to the leader of the meta group, within the limit for
     /// requests. Skips those that the catalogue no longer needs.
     fn pass_on(&mut self, first: MetaCommand) {
-        let (catalogue, free) = (self.node.catalogue(), ASKS_MAX.saturating_sub(self.state.asks.len()));
+        let catalogue = self.node.catalogue();
+        let free = ASKS_MAX.saturating_sub(self.state.asks.len());
         let behind = std::iter::from_fn(|| self.reports.try_recv().ok());
         let waiting = std::iter::once(first).chain(behind).take(REPORTS_MAX);
         let awaited: Vec<_> = waiting.filter(|report| catalogue.awaits(report)).take(free).collect();
@@ -343,6 +363,7 @@ impl Membership {
         if self.state.asks.len() >= ASKS_MAX {
             return;
         }
+
         let node = self.node.clone();
         self.state.asks.push(self.node.shared.executor.start(async move {
             let asked = ask_leader(&node, command).await;
@@ -357,7 +378,9 @@ impl Membership {
         if self.state.asks.len() >= ASKS_MAX {
             return;
         }
-        let (group, node) = (status.group, self.node.clone());
+
+        let group = status.group;
+        let node = self.node.clone();
         let on_node = |replica: &ReplicaId| (status.members.node_of(*replica), *replica);
         let promoted: Vec<_> = change.promote.iter().map(on_node).collect();
         self.state.asks.push(self.node.shared.executor.start(async move {
@@ -378,12 +401,15 @@ impl Membership {
             self.state.settled.clear();
             self.state.settled_by = Some(Arc::clone(catalogue));
         }
+
         let leads = |group: &GroupId| {
             let found = statuses.binary_search_by_key(group, |status| status.group).ok();
             found.and_then(|at| statuses.get(at)).is_some_and(|status| status.role == Role::Leader)
         };
         self.state.kept_up.retain(|group, _| leads(group));
-        let (mut handed, mut preferred) = (0, None);
+
+        let mut handed = 0;
+        let mut preferred = None;
         let knows_poor_links = self.node.knows_poor_links();
         for status in statuses.iter().filter(|status| status.role == Role::Leader && status.serves) {
             let group = status.group;
@@ -404,6 +430,7 @@ impl Membership {
                     continue;
                 }
             }
+
             if let Some(to) = knows_poor_links.then(|| self.better_linked(catalogue, status)).flatten() {
                 if self.take_step(status, &Step::HandOver(to)) {
                     tracing::warn!(%group, %to, "the links of this node are bad: transferring leadership");
@@ -418,9 +445,11 @@ impl Membership {
                 }
                 continue;
             }
+
             if self.state.settled.get(&group).is_some_and(|then| Arc::ptr_eq(then, status)) {
                 continue;
             }
+
             let step =
                 placement::next_step(catalogue, status, |node| self.node.would_hand_back(node, status));
             let is_due = !matches!(step, Step::Wait | Step::Settled) && self.take_step(status, &step);
@@ -449,7 +478,8 @@ impl Membership {
         status: &GroupStatus,
         handed: &mut usize,
     ) -> bool {
-        let (group, here) = (status.group, self.node.identity().node);
+        let group = status.group;
+        let here = self.node.identity().node;
         let preferred = preferred.filter(|node| *node != here);
         let shared = &self.node.shared;
         let serves = |node| !shared.full_disks.is_full(node) && shared.peer_views.serves(node) != Some(false);
@@ -467,6 +497,7 @@ impl Membership {
         };
         let now = self.node.clock().now();
         let since = self.state.kept_up.entry(group).or_insert((node, now));
+
         if since.0 != node {
             *since = (node, now);
         }
@@ -486,7 +517,9 @@ impl Membership {
     /// Proposes the next changes of the intent, if this node leads the meta group.
     async fn plan(&mut self) {
         let leads = self.node.status(GroupId::META).is_some_and(|meta| meta.serves);
-        let (catalogue, alive, loads) = (self.node.catalogue(), self.node.connected(), self.node.loads());
+        let catalogue = self.node.catalogue();
+        let alive = self.node.connected();
+        let loads = self.node.loads();
         let is_same = |then: &PlanInput| {
             Arc::ptr_eq(&then.0, &catalogue) && then.1 == alive && Arc::ptr_eq(&then.2, &loads)
         };
@@ -494,6 +527,7 @@ impl Membership {
         if !leads || self.state.planned.is_some() {
             return;
         }
+
         let mut commands = placement::plan(&catalogue, &alive);
         let input = (catalogue, alive, loads);
         if placement::needs_loads(&commands) {
@@ -501,6 +535,7 @@ impl Membership {
             let planning = async move { placement::plan_by_load(&catalogue, &alive, &loads) };
             commands = self.node.shared.executor.start_blocking(planning).await.unwrap_or_default();
         }
+
         self.state.planned = commands.is_empty().then_some(input);
         self.node.propose_placement(commands).await;
     }
@@ -524,7 +559,8 @@ impl Membership {
 
     /// The node that should lead the group because this one cannot read some of its records.
     fn intact_successor(&self, catalogue: &Catalogue, status: &GroupStatus) -> Option<NodeId> {
-        let (group, here) = (status.group, self.node.identity().node);
+        let group = status.group;
+        let here = self.node.identity().node;
         self.state.repairs.unreadable.get(&group)?;
         let is_intact = |node| self.node.shared.peer_views.is_intact(node, group) == Some(true);
         self.successors(catalogue, status)
@@ -564,7 +600,8 @@ pub fn directory(identity: Identity, index: RaftIndex, catalogue: &Catalogue) ->
                 KnownIncarnation::Bound(Seen { incarnation, boot_epoch: BootEpoch::ZERO, session: 0 })
             }
             (_, incarnation, Some(record)) => {
-                let (boot_epoch, session) = (record.boot_epoch, record.session);
+                let boot_epoch = record.boot_epoch;
+                let session = record.session;
                 KnownIncarnation::Bound(Seen { incarnation, boot_epoch, session })
             }
         };

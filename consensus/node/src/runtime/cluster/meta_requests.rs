@@ -183,6 +183,7 @@ async fn attempt(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
         let submitted = node.submit(GroupId::META, Command::Meta(command), answer_timeout(node));
         return ForwardOutcome::of(submitted.await);
     }
+
     match node.transport() {
         Some(transport) => follow_hints(transport, leader, command).await,
         None => ForwardOutcome::NotLeader(None),
@@ -200,6 +201,7 @@ async fn follow_hints(
     // Members first, because guests know less about the cluster.
     let mut reachable = transport.reachable();
     reachable.sort_by_key(|(_, member)| !member);
+
     let mut others = reachable.into_iter().map(|(hello, _)| hello.node);
     let mut next = leader.or_else(|| others.next());
     let mut last = ForwardOutcome::NotLeader(None);
@@ -236,11 +238,14 @@ impl NodeHandle {
         command: MetaCommand,
         within: Duration,
     ) -> Result<Outcome, ProposeError> {
-        let (group, clock) = (GroupId::META, self.clock());
+        let group = GroupId::META;
+        let clock = self.clock();
         if let Some(refusal) = refuse_new(&Command::Meta(command.clone()), || self.catalogue()) {
             return Ok(Outcome::Refused(refusal));
         }
-        let (deadline, mut unknown) = (clock.now().saturating_add(within), None);
+
+        let deadline = clock.now().saturating_add(within);
+        let mut unknown = None;
         loop {
             let result = if self.leader(group) == Some(self.identity().node) {
                 let left = deadline.saturating_sub(clock.now()).max(answer_timeout(self));
@@ -248,6 +253,7 @@ impl NodeHandle {
             } else {
                 forward(self, command.clone()).await.into_result()
             };
+
             let error = match result {
                 Ok(Outcome::Refused(Refusal::ApplyVersionTooLow { .. })) => ProposeError::NotReady { group },
                 // The earlier attempt may be the reason for this refusal, or may still be applied.
@@ -255,9 +261,11 @@ impl NodeHandle {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
+
             if matches!(error, ProposeError::MayHaveCommitted { .. }) {
                 unknown = Some(error);
             }
+
             let is_final = matches!(error, ProposeError::TooLarge { .. })
                 || unknown.is_some() && !command.is_repeatable()
                 || *self.watch_stopping().borrow();
@@ -322,10 +330,12 @@ impl AskSource for Answers {
                     return Ok(ask_leader(&node, command).await.encode());
                 }
             };
+
             check_sender(&node, &peer, &command)?;
             if let Some(taken) = node_id_taken(&node, &command) {
                 return Ok(ForwardOutcome::Refused { reason: taken.to_string() }.encode());
             }
+
             // Without a working replica of the meta group, the sender has no catalogue that lists
             // its new replica.
             let needs_replica = matches!(
@@ -334,6 +344,7 @@ impl AskSource for Answers {
                     | MetaCommand::RegisterNode(_)
                     | MetaCommand::ReplaceReplica { group: GroupId::META, .. }
             );
+
             let submitted = node.submit(GroupId::META, Command::Meta(command), answer_timeout(&node));
             let mut asked = ForwardOutcome::of(submitted.await);
             if let ForwardOutcome::Applied { outcome, replica } = &mut asked
@@ -378,12 +389,14 @@ fn check_subject(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Resu
             && record.incarnation == hello.incarnation
             && record.boot_epoch == hello.boot_epoch
     };
+
     match command {
         MetaCommand::RegisterNode(record) | MetaCommand::JoinNode(record) if of_itself(record) => {
             same_cluster(node, peer.origin)
         }
         MetaCommand::RegisterNode(record) | MetaCommand::JoinNode(record) => {
-            let (node, other) = (hello.node, record.node);
+            let node = hello.node;
+            let other = record.node;
             Err(AskRefusal::OtherNode { node, other })
         }
         MetaCommand::ReplaceReplica { group, lost } => {
@@ -405,11 +418,13 @@ fn node_id_taken(node: &NodeHandle, command: &MetaCommand) -> Option<TransportEr
     if seeded!(AcceptSecondMachine) {
         return None;
     }
+
     let MetaCommand::JoinNode(record) = command else { return None };
     let known = node.catalogue().member(record.node).map(|known| (known.incarnation, known.state));
     let (seen, state) = known?;
     let replaces = seen != record.incarnation && seen != UNBOUND && state != NodeState::Removed;
-    let (node, lost) = (record.node, node.shared.recent_peers.may_be_lost(record.node));
+    let lost = node.shared.recent_peers.may_be_lost(record.node);
+    let node = record.node;
     (replaces && !lost).then_some(TransportError::NodeIdTaken { node, found: record.incarnation, seen })
 }
 
@@ -420,9 +435,8 @@ fn same_cluster(node: &NodeHandle, theirs: Option<Incarnation>) -> Result<(), As
     match theirs {
         Some(theirs) if ours != Some(theirs) => {
             let node = node.identity().node;
-            let (ours, theirs) = (theirs, ours.unwrap_or(UNBOUND));
             // The sender gets this error, so `ours` and `theirs` are swapped.
-            Err(TransportError::OtherOrigin { node, ours, theirs }.into())
+            Err(TransportError::OtherOrigin { node, ours: theirs, theirs: ours.unwrap_or(UNBOUND) }.into())
         }
         Some(_) | None => Ok(()),
     }

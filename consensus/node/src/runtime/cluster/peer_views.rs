@@ -40,7 +40,8 @@ impl NodeHandle {
     /// The nodes that serve clients, as far as this node and its peers know.
     #[must_use]
     pub fn serving_nodes(&self) -> BTreeSet<NodeId> {
-        let (mut serving, connected) = (self.serving_neighbours(), self.connected_peers());
+        let mut serving = self.serving_neighbours();
+        let connected = self.connected_peers();
         let known = self.shared.peer_views.known();
         let told = known.views.iter().filter(|(peer, _)| connected.contains(peer));
         let distant = told.flat_map(|(_, view)| &view.serving);
@@ -61,8 +62,10 @@ impl NodeHandle {
             is_same_start && confirmed.saturating_sub(*since) >= GONE
         });
         let mut gone: BTreeSet<NodeId> = gone.map(|(node, _)| node).collect();
+
         if !gone.is_empty() {
-            let (serving, statuses) = (self.serving_nodes(), self.group_status());
+            let serving = self.serving_nodes();
+            let statuses = self.group_status();
             let leads = |node| statuses.iter().any(|status| status.leader == Some(node));
             gone.retain(|node| !serving.contains(node) && !leads(*node));
         }
@@ -72,7 +75,8 @@ impl NodeHandle {
     /// The absent members, and for how long this node has found them absent.
     #[must_use]
     pub fn absences(&self) -> Vec<(NodeId, Duration)> {
-        let (now, known) = (self.shared.clock.now(), self.shared.peer_views.known());
+        let now = self.shared.clock.now();
+        let known = self.shared.peer_views.known();
         known.absent.iter().map(|(node, (_, since))| (*node, now.saturating_sub(*since))).collect()
     }
 
@@ -99,7 +103,8 @@ impl NodeHandle {
 
     /// Asks the peers which groups they lead.
     async fn ask_for_leaders(&self) {
-        let (catalogue, mut leaders) = (self.catalogue(), BTreeMap::new());
+        let catalogue = self.catalogue();
+        let mut leaders = BTreeMap::new();
         let lacks_replica = catalogue.groups().any(|(group, _)| self.status(group).is_none());
         if lacks_replica {
             let asked = self.ask_peers(Question::LedGroups, |peer, led: LedGroups| {
@@ -167,11 +172,14 @@ impl NodeHandle {
     /// misses a round, so its last answer counts while it is connected.
     fn grade_links(&self) {
         let counts = self.transport().map(|transport| transport.links()).unwrap_or_default();
-        let (catalogue, connected, here) = (self.catalogue(), self.connected_peers(), self.identity().node);
+        let catalogue = self.catalogue();
+        let connected = self.connected_peers();
+        let here = self.identity().node;
         let known = &mut *self.shared.peer_views.known();
         known.meter.add_round(&counts);
         known.poor_links.retain(|node, _| connected.contains(node));
         known.poor_links.extend(known.views.iter().map(|(peer, view)| (*peer, view.poor_links.clone())));
+
         let mut own = known.meter.poor_links();
         // Other rules handle dead links alone. But a lossy link may be the only one that is left.
         if !own.is_empty() {
@@ -228,6 +236,7 @@ impl NodeHandle {
                 views.insert(peer, view);
                 None::<()>
             });
+
             // The peers that did not answer in time have no view.
             let asked = self.shared.executor.timeout(ANSWER_MAX, asked);
             let (answered, (), ()) =
@@ -241,7 +250,9 @@ impl NodeHandle {
     }
 
     fn note_absences(&self) {
-        let (catalogue, serving, now) = (self.catalogue(), self.serving_nodes(), self.shared.clock.now());
+        let catalogue = self.catalogue();
+        let serving = self.serving_nodes();
+        let now = self.shared.clock.now();
         let others = catalogue.nodes().filter(|record| record.node != self.identity().node);
         let mut known = self.shared.peer_views.known();
         let absent = others.filter(|record| !serving.contains(&record.node)).map(|record| {
@@ -270,6 +281,7 @@ mod tests {
             poor_links,
             unreadable: numbers().map(GroupId).collect(),
         };
+
         let bytes = view.to_bytes();
         assert!(bytes.len() <= ANSWER_BYTES_MAX, "{}", bytes.len());
         assert_eq!(View::from_bytes(&bytes), Ok(view));

@@ -179,10 +179,12 @@ mod tests {
             Bytes::from(message.write_to_bytes().unwrap())
         };
         assert_eq!(decode(&of(ENTRIES_MAX)).unwrap().entries.len(), ENTRIES_MAX);
+
         let many = of(3 * ENTRIES_MAX);
         assert!(many.len() > SMALL_BYTES && many.len() < 512 << 10, "{}", many.len());
         let refused = decode(&many).unwrap_err();
         assert!(refused.to_string().contains("the limit is 65536"), "{refused}");
+
         // No raft message has a protobuf group. If one were accepted, the entries after it would
         // not be counted.
         let hidden = Bytes::from([&[0x53, 0x54][..], &many].concat());

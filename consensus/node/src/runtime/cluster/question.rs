@@ -161,7 +161,8 @@ impl NodeHandle {
         question: Question,
         mut take: impl FnMut(NodeId, A) -> Option<T>,
     ) -> Option<T> {
-        let (transport, question) = (self.transport()?, question.to_bytes());
+        let transport = self.transport()?;
+        let question = question.to_bytes();
         let peers = self.connected_peers().into_iter();
         let mut open: Vec<_> = peers.map(|peer| (peer, transport.ask(peer, question.clone()))).collect();
         poll_fn(|context| {

@@ -40,6 +40,7 @@ impl NodeHandle {
             tracing::trace!(?begun, "another caller has started a newer check");
             return found.clone();
         }
+
         let begun = self.clock().now();
         let found = self.compare(&self.ask_leaders().await).await;
         *last = Some((begun, found.clone()));
@@ -74,13 +75,16 @@ impl NodeHandle {
     }
 
     async fn ask_leaders(&self) -> Vec<LeaderReport> {
-        let (here, statuses) = (self.identity().node, self.group_status());
+        let here = self.identity().node;
+        let statuses = self.group_status();
         let mut found = reports(here, &statuses);
         let mut leaders: Vec<NodeId> = statuses.iter().filter_map(|status| status.leader).collect();
+
         // A halted replica does not know its leader.
         if statuses.iter().any(|status| status.halted.is_some()) {
             leaders.extend(self.connected_peers());
         }
+
         leaders.sort_unstable();
         leaders.dedup();
         let ask = |leader| {
@@ -89,6 +93,7 @@ impl NodeHandle {
                 async move { node.ask::<Vec<LeaderReport>>(leader, Question::MyReplicas, ANSWER_MAX).await };
             self.shared.executor.start(asked)
         };
+
         let asked: Vec<_> = leaders.into_iter().filter(|leader| *leader != here).map(ask).collect();
         for answered in asked {
             found.extend(answered.await.ok().flatten().unwrap_or_default());
@@ -107,10 +112,13 @@ impl NodeHandle {
         if self.shared.executor.timeout(CATCH_UP_MAX, received).await.is_err() {
             tracing::debug!("replicas on this node are behind their leaders");
         }
-        let (replicas, registered) = (compared(), self.is_registered(&self.catalogue()));
+
+        let replicas = compared();
+        let registered = self.is_registered(&self.catalogue());
         let statuses = self.group_status();
         let halted = statuses.iter().filter_map(|one| Some((one.group, one.halted.as_ref()?.to_string())));
         let complete = !replicas.is_empty() && replicas.iter().all(|replica| replica.missing.is_none());
+
         // A client that connects after this answer must not find a node that is cut off.
         let serves = async {
             self.apply_hangs().is_none()
@@ -118,6 +126,7 @@ impl NodeHandle {
                 && (self.confirmation() != Confirmation::Missing
                     || self.confirm_catalogue(CATCH_UP_MAX).await)
         };
+
         Readiness {
             ready: complete && registered && serves.await && !self.shared.published.is_stopping(),
             registered,
@@ -157,12 +166,14 @@ mod tests {
             needed: !voter,
             committed: RaftIndex(1 << 40),
         };
+
         let all = vec![report(0, true, true), report(1, false, true), report(9, true, false)];
         let decode = |bytes: &[u8]| Vec::<LeaderReport>::from_bytes(bytes).ok();
         let bytes = all.to_bytes();
         assert_eq!(decode(&bytes), Some(all));
         assert_eq!(decode(&[0; 4]), Some(Vec::new()));
         assert_eq!(decode(&bytes[1..]), None);
+
         let mut flags = bytes.to_vec();
         flags[28] = 8;
         assert_eq!(decode(&flags), None, "neither true nor false");

@@ -79,6 +79,7 @@ mod tests {
         let almost = AWAY - Duration::from_millis(1);
         advance(almost);
         assert!(!recent_peers.may_be_lost(NodeId(1)), "this node has just started");
+
         recent_peers.came(NodeId(1));
         advance(AWAY * 9);
         assert!(!recent_peers.may_be_lost(NodeId(1)), "connected");

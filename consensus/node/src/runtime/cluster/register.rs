@@ -69,11 +69,13 @@ impl Registration {
 
     async fn keep_registered(&self) {
         let mut catalogue = self.node.watch_catalogue();
-        let (mut told, mut pause) = (String::new(), PAUSE.0);
+        let mut told = String::new();
+        let mut pause = PAUSE.0;
         while self.node.reformat().is_none() {
             if self.node.is_retired() || self.node.hears_of_retirement().await {
                 return self.retire().await;
             }
+
             // The next round sees all changes from here on.
             catalogue.mark_unchanged();
             let Some(step) = self.next_step().await else {
@@ -82,12 +84,14 @@ impl Registration {
                 pause = PAUSE.0;
                 continue;
             };
+
             let longest = if self.node.is_empty() { EMPTY_PAUSE } else { PAUSE.1 };
             let asked = self.node.leader(GroupId::META);
             let outcome = self.attempt(step).await;
             if outcome == Err(NotRegistered::Retired) {
                 return self.retire().await;
             }
+
             let reason = outcome.as_ref().err().map(ToString::to_string);
             self.node.shared.published.unknown.send_replace(reason.clone());
             // Only after the longest pause, because no node leads right after a start.
@@ -95,6 +99,7 @@ impl Registration {
                 tracing::warn!("this node is not registered in the catalogue yet: {reason}; retrying");
                 told = reason;
             }
+
             // After a success, this node has yet to receive and apply the entry.
             self.pause(pause, asked).await;
             pause = if outcome.is_ok() { PAUSE.0 } else { pause.saturating_mul(2).min(longest) };
@@ -127,7 +132,8 @@ impl Registration {
     async fn next_step(&self) -> Option<RegistrationStep> {
         // A replica that is being restarted has no status.
         let _replicas = self.replicas.lock().await;
-        let (catalogue, meta) = (self.node.catalogue(), self.node.status(GroupId::META));
+        let catalogue = self.node.catalogue();
+        let meta = self.node.status(GroupId::META);
         RegistrationStep::next(&self.record, &catalogue, meta.as_deref(), self.loss.as_deref())
     }
 
@@ -152,6 +158,7 @@ impl Registration {
             let is_taken = matches!(asked, Ok(ForwardOutcome::Refused { .. }));
             founding_rounds::count_refusal(&self.node, &self.replicas, round, is_taken).await?;
         }
+
         let asked = asked?;
         // Otherwise the cluster has given up the replicas of this directory already.
         let still_counts = !matches!(
@@ -161,6 +168,7 @@ impl Registration {
                 ..
             }
         );
+
         match step.next_action(asked) {
             NextAction::Entered => Ok(()),
             NextAction::BeginMeta(replica) => self.begin_meta(replica, next).await,
@@ -190,7 +198,8 @@ impl Registration {
     /// Checks that each data group of this node has a majority without it. A new incarnation gives up all
     /// replicas, and one of them may have the only copy of acknowledged records.
     async fn check_majorities(&self) -> Result<(), NotRegistered> {
-        let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
+        let catalogue = self.node.catalogue();
+        let statuses = self.node.group_status();
         for (group, replica) in statuses.iter().map(|status| (status.group, status.replica)) {
             let matters = group != GroupId::META && !catalogue.is_group_lost(group);
             if matters && !self.node.may_replace(group, replica).await {

@@ -127,6 +127,7 @@ impl RegistrationStep {
             // those that it still has.
             catalogue.member(record.node)?;
         }
+
         let entered = catalogue.node(record.node) == Some(record);
         (!entered).then(|| if joins(record, catalogue) { Self::Join } else { Self::Register })
     }
@@ -244,11 +245,14 @@ mod tests {
         let catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0), NODE]);
         let step = RegistrationStep::next(&record(5), &catalogue, None, None).unwrap();
         assert_eq!(step, RegistrationStep::Register, "the catalogue expects the initial nodes");
-        let (found, known) = (BootEpoch(2), BootEpoch(4));
+
+        let found = BootEpoch(2);
+        let known = BootEpoch(4);
         let stale = refused(Refusal::StaleNode { node: NODE, found, known });
         assert!(
             matches!(step.clone().next_action(stale), NextAction::Reformat(why) if why.starts_with("E1126"))
         );
+
         // An operator must decide whether a retired directory joins again.
         let retired = refused(Refusal::IncarnationRetired { node: NODE, incarnation: Incarnation(5) });
         assert!(matches!(step.next_action(retired), NextAction::NotYet(NotRegistered::Retired)));
@@ -266,6 +270,7 @@ mod tests {
         ] {
             assert!(matches!(step.clone().next_action(silence), NextAction::NotYet(_)));
         }
+
         for answer in [done(None), refused(Refusal::UnknownNode { node: NODE })] {
             assert_eq!(step.clone().next_action(answer), NextAction::Reformat("lost".to_owned()));
         }
@@ -285,13 +290,15 @@ mod tests {
 
     #[test]
     fn a_lost_replica_of_the_meta_group_is_replaced_only_by_a_newer_one() {
-        let (group, lost) = (GroupId::META, ReplicaId(3));
+        let group = GroupId::META;
+        let lost = ReplicaId(3);
         let reason = HaltReason::OthersLog { group, expected: lost, found: ReplicaId(2) };
         let meta = GroupStatus::halted(group, lost, reason);
         let step =
             RegistrationStep::next(&record(5), &Catalogue::genesis(&[], &[]), Some(&meta), None).unwrap();
         assert_eq!(step, RegistrationStep::ReplaceReplica(lost));
         assert!(matches!(step.clone().next_action(done(Some(lost))), NextAction::NotYet(_)));
+
         let successor = ReplicaId(8);
         assert_eq!(step.next_action(done(Some(successor))), NextAction::BeginMeta(successor));
     }

@@ -72,6 +72,7 @@ impl NodeHandle {
         {
             return Ok(());
         }
+
         let (member, known) = self.ask_predecessor().await.ok_or(NotRegistered::Unchecked)?;
         let mut needed = BTreeSet::new();
         let mut led: BTreeMap<NodeId, BTreeSet<GroupId>> = BTreeMap::new();
@@ -81,10 +82,12 @@ impl NodeHandle {
                 None => needed.insert(group),
             };
         }
+
         needed.extend(self.without_intact_copy(led).await.ok_or(NotRegistered::Unchecked)?);
         if needed.is_empty() {
             return if known.is_current { Ok(()) } else { Err(NotRegistered::NoLeader) };
         }
+
         let content: Option<Opaque> = self.ask(member, Question::Content(needed), ANSWER_MAX).await;
         let Opaque(content) = content.ok_or(NotRegistered::Unchecked)?;
         Err(NotRegistered::VolumeMissing { content: String::from_utf8_lossy(&content).into_owned() })
@@ -97,6 +100,7 @@ impl NodeHandle {
             let damaged: BTreeSet<GroupId> = self.ask(leader, Question::DamagedGroups, ANSWER_MAX).await?;
             found.extend(groups.intersection(&damaged));
         }
+
         if found.is_empty() {
             return Some(found);
         }

@@ -50,6 +50,7 @@ impl NodeHandle {
         if self.is_empty() || self.connected_peers().into_iter().all(has_view) {
             return false;
         }
+
         let asked = self.ask_peers(Question::IsRetired, |_, is_retired: bool| is_retired.then_some(()));
         self.shared.executor.timeout(ANSWER_MAX, asked).await.is_ok_and(|said| said.is_some())
     }

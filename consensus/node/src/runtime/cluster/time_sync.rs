@@ -37,11 +37,13 @@ impl NodeHandle {
         if !state.is_unknown() {
             return Ok(state.stamp(now));
         }
+
         drop(state);
         // The proposal would be refused, and its stamp must not keep other records longer.
         if self.may_be_retired() {
             return Err(ProposeError::NotReady { group });
         }
+
         let voters = self.status(group).map_or(0, |status| status.members.voters.len());
         let connected = self.connected_peers();
         let (mut state, now) = self.shared.time.lock();
@@ -97,8 +99,10 @@ impl NodeHandle {
 
     /// Keeps the time of the cluster current, for ever.
     pub(in crate::runtime) async fn sync_time(self) {
-        let (clock, time) = (self.clock(), &self.shared.time);
-        let (mut ask_at, mut has_jumped) = (Duration::ZERO, false);
+        let clock = self.clock();
+        let time = &self.shared.time;
+        let mut ask_at = Duration::ZERO;
+        let mut has_jumped = false;
         loop {
             let is_steady = {
                 let (state, now) = time.lock();
@@ -110,10 +114,12 @@ impl NodeHandle {
                 state.update(&round, now);
                 ask_at = clock.now().saturating_add(STEADY_PAUSE);
             }
+
             if has_jumped != (self.time_doubt() == Some(TimeDoubt::Jumped)) {
                 has_jumped = !has_jumped;
                 self.note_jump(has_jumped);
             }
+
             let is_starting = self.cluster_time().is_none() && self.time_doubt().is_none();
             let pause = if is_starting { FIRST_PAUSE } else { LOOK_PAUSE };
             self.executor().sleep(pause).await;
@@ -148,9 +154,11 @@ impl NodeHandle {
                 let failure = saving.await.ok().and_then(Result::err);
                 note_attempt("saving the time", "the file `time`", failure.as_ref());
                 save_at = clock.now().saturating_add(SAVE_PAUSE.1);
+
                 if let Some(error) = failure {
                     tracing::debug!(%error, "cannot save the time of the cluster; trying again");
-                    (saved, save_at) = (Memory::default(), Duration::ZERO);
+                    saved = Memory::default();
+                    save_at = Duration::ZERO;
                     self.executor().sleep(SAVE_PAUSE.0).await;
                 }
             }
@@ -159,12 +167,15 @@ impl NodeHandle {
 
     /// Asks the connected nodes for their time.
     async fn ask_time(&self) -> Round {
-        let (catalogue, mut nodes) = (self.catalogue(), self.connected_peers());
+        let catalogue = self.catalogue();
+        let mut nodes = self.connected_peers();
         let question = |other: &NodeId| (*other, self.shared.executor.start(self.clone().read_time(*other)));
-        let (asked, mut readings) = (nodes.iter().map(question).collect::<Vec<_>>(), BTreeMap::new());
+        let asked = nodes.iter().map(question).collect::<Vec<_>>();
+        let mut readings = BTreeMap::new();
         for (other, answer) in asked {
             readings.extend(answer.await.ok().flatten().map(|reading| (other, reading)));
         }
+
         nodes.extend(catalogue.members().filter(|(_, member)| member.takes_part()).map(|(id, _)| id));
         nodes.insert(self.identity().node);
         Round { readings, nodes: nodes.len(), is_current: self.is_registered(&catalogue) }

@@ -58,20 +58,24 @@ impl Lookout {
     }
 
     fn note_leaders(&mut self) {
-        let (here, mut has_grown) = (self.node.identity().node, false);
+        let here = self.node.identity().node;
+        let mut has_grown = false;
         for status in self.node.group_status().iter() {
             let Some(leader) = status.leader.filter(|leader| *leader != here || status.serves) else {
                 continue;
             };
             let before = self.leaders.insert(status.group, (leader, status.term));
             if leader == here && before != Some((here, status.term)) {
-                let (since, groups, after) = (self.node.append_time(), BTreeSet::new(), BTreeSet::new());
+                let since = self.node.append_time();
+                let groups = BTreeSet::new();
+                let after = BTreeSet::new();
                 let elected = self.elected.get_or_insert(Elected { since, looks: 0, groups, after });
                 elected.groups.insert(status.group);
                 elected.after.extend(before.map(|(node, _)| node).filter(|node| *node != here));
                 has_grown = true;
             }
         }
+
         let is_complete = |elected: &mut Elected| {
             elected.looks += 1;
             !has_grown || elected.looks >= LOOKS_MAX
@@ -90,25 +94,31 @@ impl Lookout {
         let leads = self.node.status(GroupId::META).is_some_and(|meta| meta.serves);
         let mut texts = Vec::new();
         if !self.missing.is_empty() {
-            let (catalogue, serving) = (self.node.catalogue(), self.node.serving_nodes());
+            let catalogue = self.node.catalogue();
+            let serving = self.node.serving_nodes();
             self.missing.retain(|node| catalogue.node(*node).is_some());
             let back = self.missing.extract_if(.., |node| serving.contains(node));
             texts.extend(back.map(|node| format!("node {node} is back")));
         }
+
         for node in self.node.gone_nodes() {
             if self.missing.insert(node) {
                 texts.push(format!("node {node} is missing: it is down or cut off"));
             }
         }
+
         for text in texts.into_iter().filter(|_| leads) {
             self.node.note_event(EventKind::Member, None, text);
         }
     }
 
     fn note_transfers(&self) {
-        let (here, note) =
-            (self.node.identity().node, |text: String| self.node.note_event(EventKind::Repair, None, text));
-        let (mut copied, mut senders, mut all_bytes) = (BTreeSet::new(), BTreeSet::new(), 0_u64);
+        let here = self.node.identity().node;
+        let note = |text: String| self.node.note_event(EventKind::Repair, None, text);
+        let mut copied = BTreeSet::new();
+        let mut senders = BTreeSet::new();
+        let mut all_bytes = 0_u64;
+
         for Finished { group, repaired, sources, bytes } in
             self.node.shared.snapshots.transfers.take_finished()
         {
@@ -118,15 +128,20 @@ impl Lookout {
                 all_bytes = all_bytes.saturating_add(bytes);
                 continue;
             };
+
             let from = nodes(&sources);
             for (log, records) in ranges.iter().take(RANGES_MAX) {
-                let (start, end, log) = (records.start, records.end, self.node.describe_log(*log));
+                let start = records.start;
+                let end = records.end;
+                let log = self.node.describe_log(*log);
                 note(format!("node {here} repaired the offsets {start}..{end} in {log} from {from}"));
             }
+
             if let more @ 1.. = ranges.len().saturating_sub(RANGES_MAX) {
                 note(format!("node {here} repaired {more} more ranges in raft group {group} from {from}"));
             }
         }
+
         if !copied.is_empty() {
             let from = if senders.is_empty() { String::new() } else { format!(" from {}", nodes(&senders)) };
             note(format!("node {here} copied {}{from}: {all_bytes} bytes", raft_groups(&copied)));

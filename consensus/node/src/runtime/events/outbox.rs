@@ -50,6 +50,7 @@ impl Outbox {
             if key_of(&note).is_some_and(|key| waiting.notes.iter().any(|other| key_of(other) == Some(key))) {
                 return false;
             }
+
             let fits = waiting.notes.len() < limit;
             number = fits.then(|| waiting.first + wide(waiting.notes.len()));
             match fits {
@@ -88,7 +89,8 @@ impl Outbox {
 
     /// The next batch, and the number of its first note.
     pub(super) fn oldest(&self) -> (u64, Vec<Note>) {
-        let (waiting, mut bytes) = (self.0.borrow(), 0);
+        let waiting = self.0.borrow();
+        let mut bytes = 0;
         let fits = |note: &&Note| {
             let is_first = bytes == 0;
             bytes += note.to_bytes().len();
@@ -135,12 +137,15 @@ mod tests {
         for _ in 0..EVENTS_MAX + 5 {
             outbox.push(note(Topic::Event { kind: EventKind::Leader, actor: None }));
         }
+
         let change = note(Topic::Event { kind: EventKind::Trim, actor: Some("user:ann".to_owned()) });
         assert_eq!(outbox.push_record(change), Some(wide(EVENTS_MAX)));
         assert_eq!(outbox.actors(), ["user:ann"]);
         outbox.push(loss.clone());
         outbox.push(loss.clone());
-        let (mut sent, mut dropped) = (Vec::new(), None);
+
+        let mut sent = Vec::new();
+        let mut dropped = None;
         while dropped.is_none() {
             let (first, batch) = outbox.oldest();
             assert_eq!((first, batch.is_empty()), (wide(sent.len()), false));

@@ -129,6 +129,7 @@ impl Progress {
             (State::Waits, Kind::Task(Pace::Regular)) => (due, SILENCE_MAX),
             (State::Waits, Kind::Task(Pace::OnDemand) | Kind::Work) => return None,
         };
+
         let time = now.saturating_sub(since);
         (time >= limit).then_some(match self.state {
             State::InFile(action) => StallCause::Disk(time, action),
@@ -145,11 +146,13 @@ impl Watchdog {
     /// What makes no progress now, once for each name. Reads only memory.
     #[must_use]
     pub fn stalls(&self) -> Vec<Stall> {
-        let (now, known) = (self.clock.now(), locked(&self.known));
+        let now = self.clock.now();
+        let known = locked(&self.known);
         let running = known.running.values().map(|progress| *locked(progress));
         let late = running.filter_map(|progress| Some((progress.name, progress.stall(now)?)));
         let mut worst: BTreeMap<&'static str, StallCause> = BTreeMap::new();
         let panicked = known.panicked.iter().map(|task| (*task, StallCause::Panicked));
+
         for (task, cause) in late.chain(panicked).chain(known.failures.stalls(now)) {
             if worst.get(task).is_none_or(|other| *other < cause) {
                 worst.insert(task, cause);
@@ -164,7 +167,8 @@ impl Watchdog {
         kind: Kind,
         owner: Option<Arc<Mutex<Progress>>>,
     ) -> Arc<Watched> {
-        let (last_sign, sleeps_until) = (self.clock.now(), Duration::ZERO);
+        let last_sign = self.clock.now();
+        let sleeps_until = Duration::ZERO;
         let progress =
             Arc::new(Mutex::new(Progress { name, kind, state: State::Waits, last_sign, sleeps_until }));
         let mut known = locked(&self.known);
@@ -192,7 +196,8 @@ impl Watched {
     fn sign(&self, state: State) {
         let now = self.watchdog.clock.now();
         let mut own = locked(&self.progress);
-        (own.state, own.last_sign) = (state, now);
+        own.state = state;
+        own.last_sign = now;
         let owner = self.owner.as_deref().filter(|_| own.kind == Kind::Work);
         drop(own);
         if let Some(mut owner) = owner.map(locked).filter(|owner| owner.state == State::Waits) {
@@ -236,7 +241,8 @@ impl Drop for Entered<'_> {
 pub(crate) fn name_task(name: &'static str, pace: Pace) {
     if let Some(current) = Watched::current() {
         let mut progress = locked(&current.progress);
-        (progress.name, progress.kind) = (name, Kind::Task(pace));
+        progress.name = name;
+        progress.kind = Kind::Task(pace);
     }
 }
 

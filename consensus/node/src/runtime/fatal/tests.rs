@@ -43,6 +43,7 @@ async fn check_panic(thread: &'static str) {
     let (told, mut heard) = watch::channel(Vec::<String>::new());
     let mut config = config(&dir);
     config.clock = Arc::<PanickingClock>::clone(&trap);
+
     // The end of one thread may end others, which are reported too.
     config.fatal = Fatal::new(move |message| told.send_modify(|all| all.push(message.to_owned())));
     let again = config.clone();
@@ -55,6 +56,7 @@ async fn check_panic(thread: &'static str) {
     let expected = format!("E1130 thread {thread} ");
     let heard = heard.wait_for(|all| all.iter().any(|message| message.starts_with(&expected)));
     drop(tokio::time::timeout(TIMEOUT, heard).await.expect("the panic is reported").unwrap());
+
     let answered = tokio::time::timeout(TIMEOUT, answer).await;
     assert!(answered.is_ok(), "a caller gets an answer");
     let ended = tokio::time::timeout(TIMEOUT, node.stop()).await;
@@ -98,6 +100,7 @@ async fn a_node_whose_hook_has_returned_acknowledges_nothing() {
     let mut config = config(&dir);
     config.clock = Arc::<PanickingClock>::clone(&trap);
     config.fatal = Fatal::new(move |_| told.send_modify(|has_heard| *has_heard = true));
+
     let node = Node::start(config).await.unwrap();
     serves(&node).await;
 

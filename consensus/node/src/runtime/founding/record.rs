@@ -153,6 +153,7 @@ pub(in crate::runtime) fn take(
     let first = founded_checkpoint(genesis.founders.keys().copied(), genesis.catalogue.to_vec());
     let own = first.members.replica_on(engine.identity().node).unwrap_or_default();
     write(engine, Stage::Chosen(genesis.clone()))?;
+
     // A start with a flag ignores the file, and may have run the replica since.
     let log = raft_log.load(group)?;
     let is_untouched = log.span.is_none() && log.hard_state == HardState::default() && log.install.is_none();
@@ -162,6 +163,7 @@ pub(in crate::runtime) fn take(
             engine.write_checkpoint(&first)?;
         }
     }
+
     write(engine, Stage::Begun(genesis.clone()))?;
     Ok(own)
 }

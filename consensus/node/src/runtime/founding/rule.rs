@@ -134,7 +134,9 @@ pub(in crate::runtime) fn judge(
     hosts: &BTreeSet<NodeId>,
     answers: &BTreeMap<NodeId, Standing>,
 ) -> FoundingAction {
-    let (mut founders, mut member, mut differs) = (BTreeMap::from([(here, own)]), None, None);
+    let mut founders = BTreeMap::from([(here, own)]);
+    let mut member = None;
+    let mut differs = None;
     for (node, answer) in answers {
         match answer {
             Standing::Founder(genesis) if genesis.founders.get(&here) == Some(&own) => {
@@ -147,6 +149,7 @@ pub(in crate::runtime) fn judge(
             Standing::Empty { incarnation, .. } => drop(founders.insert(*node, *incarnation)),
         }
     }
+
     if let Some(member) = member {
         return FoundingAction::Join(member);
     }
@@ -157,11 +160,13 @@ pub(in crate::runtime) fn judge(
             ours: hosts.clone(),
         });
     }
+
     let silent: BTreeSet<NodeId> =
         hosts.iter().copied().filter(|host| !founders.contains_key(host)).collect();
     if !silent.is_empty() && !seeded!(FoundWithoutSilentHosts) {
         return FoundingAction::Wait(Waiting::Silent { hosts: silent });
     }
+
     match hosts.first() {
         Some(decider) if *decider != here => FoundingAction::Wait(Waiting::Decider { decider: *decider }),
         Some(_) | None => FoundingAction::Found(founders),
@@ -204,7 +209,8 @@ mod tests {
 
     #[test]
     fn hosts_with_different_zones_found_no_cluster() {
-        let (hosts, answers) = (nodes(&[0, 1]), BTreeMap::from([(NodeId(1), empty(11, &[0, 1]))]));
+        let hosts = nodes(&[0, 1]);
+        let answers = BTreeMap::from([(NodeId(1), empty(11, &[0, 1]))]);
         let with = |ours: BTreeSet<String>| {
             other_zones(judge(NodeId(0), Incarnation(10), &hosts, &answers), &hosts, &ours, &answers)
         };
@@ -223,18 +229,22 @@ mod tests {
             [(0, 10), (1, 11), (2, 12)].map(|(node, own)| (NodeId(node), Incarnation(own))).into();
         let genesis = Genesis::of(&Catalogue::founded(&[GroupId(1)], &founders, &BTreeMap::new()).unwrap());
         let founder = Standing::Founder(genesis.clone());
+
         assert_eq!(Standing::from_bytes(&founder.to_bytes()), Ok(founder.clone()));
-        let (one, two) = ((1, empty(11, &all)), (2, empty(12, &all)));
+        let one = (1, empty(11, &all));
+        let two = (2, empty(12, &all));
 
         assert_eq!(
             verdict(2, 12, &[(0, Standing::Member), (1, founder.clone())]),
             FoundingAction::Take(genesis)
         );
         assert_eq!(verdict(2, 99, &[(1, founder)]), FoundingAction::Join(NodeId(1)), "a wiped founder");
+
         let grown = [one.clone(), two.clone(), (3, Standing::Member)];
         assert_eq!(verdict(0, 10, &grown), FoundingAction::Join(NodeId(3)), "all first hosts are wiped");
         let differs = verdict(0, 10, &[one.clone(), (2, empty(12, &[1, 2]))]);
         assert!(matches!(differs, FoundingAction::Wait(Waiting::OtherHosts { host: NodeId(2), .. })));
+
         let silent = verdict(0, 10, std::slice::from_ref(&one));
         assert_eq!(silent, FoundingAction::Wait(Waiting::Silent { hosts: nodes(&[2]) }));
         let follows = verdict(1, 11, &[(0, empty(10, &all)), two.clone()]);

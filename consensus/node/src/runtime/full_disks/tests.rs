@@ -39,6 +39,7 @@ fn leader_of(voters: u64) -> (FullDisks, Arc<ManualClock>, GroupStatus) {
         learner: false,
         caught_up: true,
     });
+
     let group = GroupId(1);
     let nothing = HaltReason::InstallUnfinished { group, index: RaftIndex(0) };
     let status = GroupStatus {
@@ -59,9 +60,11 @@ fn appends_are_refused_only_while_no_majority_has_free_disk_space() {
         disks.peer_is_full(NodeId(node), FULL);
         assert!(!disks.refuses(Some(&status)), "three of five are enough");
     }
+
     clock.pass(NOTICE_VALID / 2);
     disks.peer_is_full(NodeId(3), FULL);
     assert!(disks.refuses(Some(&status)));
+
     let followed = GroupStatus { leader: Some(NodeId(4)), ..status.clone() };
     assert!(!disks.refuses(Some(&followed)), "only the leader refuses appends");
     // The notices of two nodes have expired.

@@ -58,6 +58,7 @@ impl NodeHandle {
             error: Some(text),
             log: Some(log),
         });
+
         Some(ArchiveReport {
             url: archive.config.url.clone(),
             lag_seconds: self.shared.metrics.archive_lag_s.get(),
@@ -90,6 +91,7 @@ impl NodeHandle {
                 listed = archive.stored_backups() => Ok(listed?),
             }
         };
+
         let listed = self.run_blocking(Box::pin(list)).await;
         let complete = listed.ok()?.into_iter().filter(|(_, stored)| stored.manifest_bytes.is_some());
         Some(complete.map(|(name, _)| name).collect())
@@ -115,7 +117,8 @@ impl NodeHandle {
 
     /// The failed drills of the logs that this node leads, unless a trim or retention has removed their records.
     pub(crate) fn failed_drills(&self) -> Vec<(LogId, FailedDrill)> {
-        let (catalogue, here) = (self.catalogue(), self.identity().node);
+        let catalogue = self.catalogue();
+        let here = self.identity().node;
         let counts = |(log, drill): &(LogId, &FailedDrill)| {
             self.group_of(*log).is_some_and(|group| self.leader(group) == Some(here))
                 && self.log_start(*log).is_none_or(|start| start < drill.records.end)
@@ -154,7 +157,8 @@ impl NodeHandle {
     ) -> Option<BackupProgress> {
         let cause = cause.unwrap_or_else(|| self.cause(None));
         self.leases(|leases, now| leases.renew(step.token, now));
-        let (archive, executor) = (self.archive_link()?, &self.shared.executor);
+        let archive = self.archive_link()?;
+        let executor = &self.shared.executor;
         let (reply, replied) = oneshot::channel();
         let begun = async {
             archive.backups.send(BackupRequest { step, keep_ms, cause, reply }).await.ok()?;
@@ -168,6 +172,7 @@ impl NodeHandle {
         let ended = async {
             drop(progress.wait_for(|progress| !matches!(progress, BackupProgress::Working { .. })).await);
         };
+
         executor.timeout(ANSWER_AFTER, ended).await.unwrap_or_default();
         let now = progress.borrow().clone();
         Some(now)

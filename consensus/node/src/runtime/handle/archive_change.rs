@@ -89,7 +89,8 @@ impl NodeHandle {
         next: Option<Arc<dyn Objects>>,
         groups: &[GroupId],
     ) -> Result<(), UnfitArchive> {
-        let (catalogue, mut only_archived) = (self.catalogue(), Vec::new());
+        let catalogue = self.catalogue();
+        let mut only_archived = Vec::new();
         let channels = catalogue.channels().filter(|channel| channel.state == ChannelState::Active);
         for (log, _) in
             channels.flat_map(|channel| channel.logs()).filter(|(_, group)| groups.contains(group))
@@ -100,6 +101,7 @@ impl NodeHandle {
                 only_archived.push((reader, start));
             }
         }
+
         let next = next.zip(self.archive_id()).map(|(objects, id)| Archive::new(objects, id));
         for some in only_archived.chunks(LOGS_AT_ONCE) {
             try_join_all(
@@ -170,11 +172,13 @@ async fn first_lacking(
     let Ok(chain) = reader.chain_at(local) else { return Ok(Some(start..local)) };
     let mut segments = archive.all_segments(reader.log()).await?;
     segments.retain(|segment| segment.end > start && segment.base < local);
+
     let history = archive.history_before(segments, start, reader, (local, chain)).await?;
     let complete = complete_from(&history, local);
     if complete > start {
         return Ok(Some(start..complete));
     }
+
     for some in history.chunks(SEGMENTS_AT_ONCE) {
         let verified = join_all(some.iter().map(|segment| archive.verify(segment, Check::Lengths))).await;
         for (segment, verified) in some.iter().zip(verified) {

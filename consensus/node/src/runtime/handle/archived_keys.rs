@@ -98,13 +98,15 @@ impl NodeHandle {
     /// The store does not work. Some files may be missing.
     pub async fn archive_keys(&self) -> Result<Option<()>, ArchiveError> {
         let Some(archive) = self.archive()? else { return Ok(None) };
-        let (mut keys, now) = (keys_in(&self.catalogue()), self.clock().now());
+        let mut keys = keys_in(&self.catalogue());
+        let now = self.clock().now();
         self.archive_state(|state| {
             if now.saturating_sub(state.keys_read_at) > RESUME_WITHIN {
                 state.keys_read.clear();
             }
             keys.retain(|key| !state.keys_read.contains(key));
         });
+
         for some in keys.chunks(KEY_FILES_AT_ONCE) {
             archive.store_keys(some).await?;
             self.archive_state(|state| {
@@ -123,8 +125,10 @@ impl NodeHandle {
         let Some(archive) = self.archive()? else { return Ok(None) };
         // First, because the store has each key before its segments.
         let logs = archive.stored_logs().await?;
-        let (mut listed, catalogue) = (archive.listed_keys(None).await?, self.catalogue());
+        let mut listed = archive.listed_keys(None).await?;
+        let catalogue = self.catalogue();
         drop_damaged(&archive.isolating(), &catalogue, &mut listed).await?;
+
         let survey = Survey { archive: archive.isolating(), catalogue: &catalogue, listed, logs };
         let stored: Vec<_> = archive.stored_backups().await?.into_iter().collect();
         let mut backups = Vec::new();
@@ -132,7 +136,10 @@ impl NodeHandle {
             let found = try_join_all(some.iter().map(|(name, stored)| survey.backup(name, stored))).await?;
             backups.extend(found.into_iter().flatten());
         }
-        let (missing, deleted, plain_deleted) = (survey.missing(), survey.deleted(), survey.plain_deleted());
+
+        let missing = survey.missing();
+        let deleted = survey.deleted();
+        let plain_deleted = survey.plain_deleted();
         Ok(Some(ArchivedKeys { missing, deleted, plain_deleted, backups }))
     }
 
@@ -190,12 +197,14 @@ impl Survey<'_> {
             let end = self.catalogue.plain_end(log).or(all)?.min(last);
             (start < end).then_some(PlainRange { partition: log.partition, start, end: Some(end) })
         };
+
         let mut ranges = BTreeMap::<Generation, Vec<PlainRange>>::new();
         for (log, stored) in self.deleted_logs() {
             if let Some(range) = range(*log, stored) {
                 ranges.entry(log.generation).or_default().push(range);
             }
         }
+
         let named = |(generation, partitions): (Generation, Vec<PlainRange>)| {
             let name = self.catalogue.name_of(generation).unwrap_or("unknown name");
             PlainChannel { name: format!("{name} (deleted, generation {generation})"), partitions }
@@ -212,11 +221,13 @@ impl Survey<'_> {
         for (_, master) in &all {
             *counts.entry(*master).or_default() += 1;
         }
+
         let rank = |master| {
             let is_current = self.catalogue.master_key() == Some(master);
             (is_current, !self.catalogue.is_master_retired(master), counts.get(&master).copied())
         };
         let mut newest = BTreeMap::new();
+
         for (key, master) in all {
             let known = newest.entry(key).or_insert(master);
             if rank(master) > rank(*known) {
@@ -238,11 +249,13 @@ impl Survey<'_> {
         if checkpoints.is_empty() && stored.manifest_bytes.is_none() {
             return Ok(None);
         }
+
         let backup = match self.archive.backup(name).await {
             Err(error) if error.is_loss() => None,
             backup => backup?,
         };
-        let (found, mut state) = (self.archive.newest_whole(&checkpoints).await?, ArchivedState::default());
+        let found = self.archive.newest_whole(&checkpoints).await?;
+        let mut state = ArchivedState::default();
         let unread = found.whole.and_then(|(_, bytes)| state.add(GroupId::META, &bytes).err());
         let Some((backup, saved)) = backup.zip(state.catalogue) else {
             let why = unread
@@ -265,6 +278,7 @@ impl Survey<'_> {
             let newest = self.newest_masters(generation, keys);
             masters.extend(keys.iter().filter_map(|key| newest.get(&key.id).copied()));
         }
+
         let is_plain = |log: &BackupLog| {
             let plain_end = saved.plain_end(log.log).or_else(|| self.catalogue.plain_end(log.log));
             log.start < plain_end.unwrap_or(log.end).min(log.end)

@@ -33,6 +33,7 @@ impl NodeHandle {
         if status.role != Role::Learner || !status.members.is_empty() {
             return false;
         }
+
         let Ok((engine, _)) = self.files() else { return false };
         let catalogue = self.catalogue();
         let mut logs = catalogue.channels().flat_map(|channel| channel.logs_on(status.group));

@@ -69,6 +69,7 @@ impl NodeHandle {
         {
             read.append(&mut earlier.read.clone());
         }
+
         let checked = CheckedLetters { gaps, read, is_compacted, asked_with };
         locked(&self.shared.checked_letters).insert(log, Arc::new(checked));
     }
@@ -90,6 +91,7 @@ impl NodeHandle {
         if !catalogue.needs_copies(key) {
             return None;
         }
+
         let mut known = BTreeMap::new();
         let holding = queue.dead_letters.range(log_start..).find(|(_, dead)| {
             let Some((log, offset)) = dead.copy() else { return true };

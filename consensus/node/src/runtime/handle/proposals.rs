@@ -102,7 +102,8 @@ impl NodeHandle {
         group: GroupId,
         commands: Vec<Command>,
     ) -> Proposals {
-        let (begun, status) = (self.shared.clock.now(), self.status(group));
+        let begun = self.shared.clock.now();
+        let status = self.status(group);
         let is_doubtful = group != GroupId::META && self.may_be_retired();
         let view = GroupView { group, status: status.as_deref(), is_doubtful, now: begun };
         let mut used = None;
@@ -114,10 +115,11 @@ impl NodeHandle {
             }
             self.admit(&view, admission, command)
         };
+
         let admitted: Vec<_> = commands.into_iter().map(admit).collect();
         let reservation = reservation.map(|(reserved, time)| (reserved, begun.saturating_add(time)));
-        let (waiting, takes_inputs) =
-            (self.wait_for(group, admitted.len(), reservation), self.takes_inputs(group));
+        let waiting = self.wait_for(group, admitted.len(), reservation);
+        let takes_inputs = self.takes_inputs(group);
         for (token, admitted) in (waiting.first.0..).map(Token).zip(admitted) {
             let offered = admitted.and_then(|entry| {
                 let bytes = entry.data.len();
@@ -148,17 +150,22 @@ impl NodeHandle {
                 other => ProposeError::not_leader(group, other),
             }));
         }
-        let (appends, is_of_client) = (command.batch().is_some(), has_client_state(&command));
-        let (are_letters, settles) = (*admission == Admission::FreesSpace, is_settling(&command));
+
+        let appends = command.batch().is_some();
+        let is_of_client = has_client_state(&command);
+        let are_letters = *admission == Admission::FreesSpace;
+        let settles = is_settling(&command);
         let needs_space = are_letters || is_queue_work(&command);
         let (context, data) = command::encode(command);
-        let (disks, size) = (&self.shared.full_disks, data.len().saturating_add(context.len()));
+        let disks = &self.shared.full_disks;
+        let size = data.len().saturating_add(context.len());
         let is_full = needs_space && disks.is_exhausted(status) && !(settles && disks.admits_settling(size))
             || match appends {
                 // Full disks take only letters for which retention waits.
                 true => disks.refuses(status) && !(are_letters && disks.admits_letters(status, size)),
                 false => is_of_client && !disks.admits_state(status, size),
             };
+
         if is_full {
             return Err(Reply::Failed(ProposeError::DiskFull { group }));
         }
@@ -263,6 +270,7 @@ impl Waiting {
             }
             replies => Ok(replies.ok()),
         };
+
         let replies = match replies {
             Ok(replies) => replies,
             Err(TimedOut) => match self.shared.waiters.replies_so_far(self.first) {
@@ -271,6 +279,7 @@ impl Waiting {
                 None => (&mut self.replies).await.ok(),
             },
         };
+
         self.if_dropped = IfDropped::Nothing;
         // The node has ended, and has dropped its waiters.
         let unknown = Reply::Failed(ProposeError::MayHaveCommitted { group: self.group });
@@ -280,7 +289,8 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        let (shared, group) = (&self.shared, self.group);
+        let shared = &self.shared;
+        let group = self.group;
         match self.if_dropped {
             IfDropped::Nothing => {}
             IfDropped::Forget => {

@@ -118,6 +118,7 @@ impl Holds {
         if remover == Remover::Finished && self.first(Holder::Queue).is_none() {
             return Removable { end: wanted.start, hold: None };
         }
+
         let binding = self.all.iter().filter(|Hold { holder, offsets, .. }| {
             offsets.start.max(wanted.start) < offsets.end.min(wanted.end)
                 && remover.waits_for().contains(holder)
@@ -141,7 +142,8 @@ impl Holds {
 impl NodeHandle {
     /// The holds on the records of a log that this node leads.
     pub(crate) fn holds(&self, reader: &LogReader) -> Holds {
-        let (log, start) = (reader.log(), reader.start());
+        let log = reader.log();
+        let start = reader.start();
         // Settings that the node has not applied yet may give it an archive.
         let may_get_archive = !self.has_applied_settings(&self.catalogue());
         let archived = match self.archive_link() {
@@ -149,6 +151,7 @@ impl NodeHandle {
             None => may_get_archive.then_some(start),
         };
         let mut holds = Holds::of(reader, archived);
+
         holds.gaps = self.readers().mirror_marks(log).unwrap_or_default().gaps;
         holds.all.extend(self.holds_of_queues(log).into_iter().flatten().flatten());
         let Some(group) = self.group_of(log) else { return holds };
@@ -182,10 +185,12 @@ impl NodeHandle {
         if backups.is_none() {
             holds.add(Holder::UnknownBackup, None, Offset::ZERO..ENDLESS);
         }
+
         for (name, offsets) in backups.into_iter().flatten() {
             let holder = if offsets.is_some() { Holder::Backup } else { Holder::UnknownBackup };
             holds.add(holder, Some(name.to_string()), offsets.unwrap_or(Offset::ZERO..ENDLESS));
         }
+
         if let Some(needed) = self.needed_by_running_backups(log) {
             holds.add(Holder::RunningBackup, None, Offset::ZERO..needed);
         }
@@ -221,12 +226,14 @@ impl NodeHandle {
     /// are of one moment. A queue that is not stored has finished nothing.
     fn holds_of_queues(&self, log: LogId) -> Option<[Option<Hold>; 2]> {
         let catalogue = self.catalogue();
-        let (channel, groups) = (catalogue.channel_of(log.generation)?, catalogue.share_groups());
+        let channel = catalogue.channel_of(log.generation)?;
+        let groups = catalogue.share_groups();
         // Any letter may be the only copy of a job, and the readers of letters must have no effect on a retry.
         if let Some(group) = groups.with_target(&channel.name).next() {
             let name = Some(group.to_owned());
             return Some([Some(Hold { holder: Holder::Queue, name, offsets: Offset::ZERO..ENDLESS }), None]);
         }
+
         let log_start = self.log_start(log).unwrap_or_default();
         let needed = |key: QueueKey, queue: &Queue| {
             let dead = self.first_without_copy(&catalogue, key, queue, log_start);
@@ -240,6 +247,7 @@ impl NodeHandle {
             let skipped = queues.of_log(log).filter_map(|(key, queue)| Some((queue.filters.start()?, *key)));
             [(Holder::Queue, keys.map(|key| (start(key), key)).min()), (Holder::Filter, skipped.min())]
         });
+
         Some(firsts.map(|(holder, first)| {
             let (start, key) = first?;
             let name = groups.owner(key.queue).map(|(name, _)| name.to_owned());
@@ -258,6 +266,7 @@ mod tests {
         for (holder, offsets) in all {
             holds.add(*holder, None, Offset(offsets.start)..Offset(offsets.end));
         }
+
         let Removable { end, hold } = holds.removable(remover, Offset(wanted.start)..Offset(wanted.end));
         (end.get(), hold.map(|hold| hold.holder))
     }

@@ -101,7 +101,8 @@ impl Held {
         if let Some(first) =
             self.checkpoint.clone().filter(|_| !continues && self.is_unstarted_child(replica))
         {
-            let (term, commit) = (first.applied.term.get(), first.applied.index.get());
+            let term = first.applied.term.get();
+            let commit = first.applied.index.get();
             let hard_state = HardState { term, commit, ..HardState::default() };
             let log =
                 GroupLog { replica: Some(replica), hard_state: hard_state.clone(), ..GroupLog::default() };
@@ -112,6 +113,7 @@ impl Held {
                 start,
             };
         }
+
         let mut start =
             if continues { self.start_of(group, replica) } else { ReplicaStart::blank(group, replica) };
         let genesis = genesis.filter(|_| !continues || !seeded!(StartWithoutFirstCheckpoint));
@@ -187,6 +189,7 @@ mod tests {
         let begun = held.clone().begin(GROUP, REPLICA, None);
         assert!(begun.named.is_none() && begun.first.is_none());
         assert_eq!(begun.start.checkpoint, known);
+
         // For another replica, one batch clears everything and writes the name.
         let begun = held.begin(GROUP, ReplicaId(9), None);
         assert!(begun.named.is_some_and(|named| named.clear && named.replica == Some(ReplicaId(9))));
@@ -203,6 +206,7 @@ mod tests {
         let empty = held(log_of(REPLICA));
         assert!(empty.continues_from(entry(7, 3)));
         assert!(!empty.continues_from(entry(6, 3)) && !empty.continues_from(entry(8, 3)));
+
         let span = Some(Span { first: RaftIndex(8), last: RaftIndex(9) });
         let terms = vec![TermRun { first: RaftIndex(8), term: Term(4) }];
         let longer = held(GroupLog { span, terms, ..log_of(REPLICA) });
@@ -220,6 +224,7 @@ mod tests {
         let begun = named.begin(GROUP, REPLICA, Some(&placement));
         assert_eq!(begun.first, Some(group_genesis(GROUP, &placement)));
         assert!(begun.named.is_none() && !begun.start.is_blank());
+
         // A member that had more data has lost it. It must not start with the first checkpoint.
         let span = Some(Span { first: RaftIndex(2), last: RaftIndex(3) });
         let vote = Vote { group: GROUP, replica: REPLICA, term: Term(4), vote: None };

@@ -24,7 +24,9 @@ impl Replicas {
         if start.log.damaged.is_none() {
             return Ok(None);
         }
-        let (raft_log, start) = (Arc::clone(&self.raft_log), start.clone());
+
+        let raft_log = Arc::clone(&self.raft_log);
+        let start = start.clone();
         self.blocking(move || Ok(closed_status(raft_log.as_ref(), &start)?)).await
     }
 
@@ -42,6 +44,7 @@ impl Replicas {
         if !self.is_waiting(group, replica) {
             return None;
         }
+
         let damaged = self.read_damaged(group, replica).await.ok().flatten();
         if damaged.is_none() {
             self.resume(group, replica).await;
@@ -74,7 +77,9 @@ impl Replicas {
         if !self.is_waiting(group, replica) || !damaged.is_of(&now) {
             return Ok(false);
         }
-        let (engine, raft_log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log));
+
+        let engine = Arc::clone(&self.engine);
+        let raft_log = Arc::clone(&self.raft_log);
         self.blocking(move || {
             let writes = [write(&damaged, raft_log.as_ref())?];
             // The group may need this replica for the trims that free the disk.

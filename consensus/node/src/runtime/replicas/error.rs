@@ -87,6 +87,7 @@ impl ReplicaError {
         if let Some(wrong) = self.wrong_remedy() {
             return wrong;
         }
+
         let lost = match self {
             Self::Apply(ApplyError::Checkpoint { source, .. }) | Self::Checkpoint(source) => {
                 matches!(source, CheckpointError::AllBad { refused: false, .. })
@@ -197,6 +198,7 @@ mod tests {
             expected: "a state".to_owned(),
             found: "other bytes".to_owned(),
         };
+
         let full = || RaftLogError::Full { path: path(), source: ErrorKind::StorageFull.into() };
         let missing = || "its manifest".to_owned();
         let io = || CheckpointError::Io { path: path(), action: "read", source: ErrorKind::TimedOut.into() };
@@ -206,6 +208,7 @@ mod tests {
             SnapshotError::StagingLost { group: GROUP, digest: 7, missing: missing() }.into(),
             ApplyError::NoCheckpoint { group: GROUP }.into(),
         ];
+
         assert!(lost.iter().all(|error| error.remedy() == Remedy::Replace), "{lost:?}");
         let refused = RaftLogError::Io { path: path(), action: "read", source: ErrorKind::TimedOut.into() };
         let passing: [ReplicaError; 6] = [

@@ -36,14 +36,21 @@ impl Replicas {
         if start.log.references.is_empty() && start.log.damaged.is_none() {
             return Ok(None);
         }
-        let (engine, raft_log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log));
-        let (group, log, covered) = (start.group, start.log.clone(), start.checkpoint.applied.index);
+
+        let engine = Arc::clone(&self.engine);
+        let raft_log = Arc::clone(&self.raft_log);
+        let group = start.group;
+        let log = start.log.clone();
+        let covered = start.checkpoint.applied.index;
         self.blocking(move || Ok(protect_references(&engine, raft_log.as_ref(), group, &log, covered)?)).await
     }
 
     async fn store_in_reserve(&self, start: &ReplicaStart) -> Result<(), ReplicaError> {
-        let (engine, raft_log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log));
-        let (group, log, covered) = (start.group, start.log.clone(), start.checkpoint.applied.index);
+        let engine = Arc::clone(&self.engine);
+        let raft_log = Arc::clone(&self.raft_log);
+        let group = start.group;
+        let log = start.log.clone();
+        let covered = start.checkpoint.applied.index;
         self.blocking(move || {
             let attempt = || match store_batches(&engine, raft_log.as_ref(), group, &log, covered) {
                 Ok(true) => Ok(()),
@@ -67,7 +74,10 @@ impl Replicas {
         if log.references.is_empty() || seeded!(RepairOverReferences) {
             return Ok(true);
         }
-        let (engine, raft_log, log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log), log.clone());
+
+        let engine = Arc::clone(&self.engine);
+        let raft_log = Arc::clone(&self.raft_log);
+        let log = log.clone();
         self.blocking(move || Ok(store_batches(&engine, raft_log.as_ref(), group, &log, covered)?)).await
     }
 }

@@ -63,11 +63,13 @@ impl Repairs {
         if seeded!(LeaveDamage) {
             return;
         }
+
         self.task.take_if(|task| !is_running(task));
         let scrubbed = self.scrubs.collect(now, readers);
         if !scrubbed && now < self.again_at {
             return;
         }
+
         self.again_at = now.saturating_add(EVERY);
         let mut damaged = damaged_here(catalogue, readers);
         self.unreadable =
@@ -76,11 +78,14 @@ impl Repairs {
         if self.task.is_some() {
             return;
         }
+
         damaged.retain(|_, damage| !self.scrubs.holds_back(now, damage));
         let Some((group, replica)) = self.next(&damaged, statuses) else { return };
         self.scrubs.repairing(now, damaged.get(&group).map_or(&[][..], Vec::as_slice));
+
         let logs = logs_of(group, catalogue, readers);
-        let (replicas, readers) = (Arc::clone(replicas), readers.clone());
+        let replicas = Arc::clone(replicas);
+        let readers = readers.clone();
         self.task = Some(executor.start(async move {
             name_task("repair", Pace::Regular);
             if let Err(reason) = repair(&replicas, group, replica, &logs, &readers).await {
@@ -131,20 +136,24 @@ async fn repair(
     if found.is_empty() {
         return Ok(());
     }
+
     let staged = snapshots.run(move |snapshots| async move { snapshots.stage_repair(group, found).await });
     if staged.await?.is_none() {
         return Ok(());
     }
+
     replicas.lock().await.hold_checkpoints(group, true).await?;
     let found = damage();
     let staged = snapshots.run(move |snapshots| async move { snapshots.stage_repair(group, found).await });
     let staged = staged.await;
     let replicas = replicas.lock().await;
+
     match staged {
         Ok(Some(staged)) => replicas.repair(replica, staged).await,
         Ok(None) => {}
         Err(reason) => tracing::warn!(%group, "cannot fetch newer data for the repair: {reason}"),
     }
+
     if was_refused && !has_refusals() {
         snapshots.metrics.unreadable_repairs.inc();
     }
@@ -237,9 +246,11 @@ mod tests {
             status(5, 3, false),
             status(6, 3, false),
         ];
+
         let mut repairs = Repairs::default();
         let turns: Vec<_> = (0..4).map(|_| repairs.next(&damaged, &statuses).unwrap()).collect();
-        let (one, five) = ((GroupId(1), ReplicaId(10)), (GroupId(5), ReplicaId(50)));
+        let one = (GroupId(1), ReplicaId(10));
+        let five = (GroupId(5), ReplicaId(50));
         assert_eq!(turns, [one, five, one, five], "single, halted and undamaged replicas are skipped");
         assert_eq!(repairs.next(&BTreeMap::new(), &statuses), None);
     }

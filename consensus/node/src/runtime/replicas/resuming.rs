@@ -77,6 +77,7 @@ impl Stopped {
         if seeded!(LeaveHaltedReplica) {
             return Vec::new();
         }
+
         self.note_refusals(statuses, now);
         let waits = |status: &&Arc<GroupStatus>| status.halted.as_ref().is_some_and(is_transient);
         let mut due = Vec::new();
@@ -88,6 +89,7 @@ impl Stopped {
                 due.push((status.group, status.replica, self.next_help(status, now)));
             }
         }
+
         // A replica that soon halts again continues with the longer pause.
         self.groups.retain(|_, attempt| now.saturating_sub(attempt.at) <= PAUSE.1.saturating_mul(2));
         due

@@ -100,6 +100,7 @@ impl Scrubs {
                 due.for_each(|scrub| *scrub = Scrub::Done { at: now, found: Vec::new() });
             }
         }
+
         self.task = None;
         true
     }
@@ -117,9 +118,12 @@ impl Scrubs {
         if self.task.is_some() {
             return;
         }
+
         let due = self.logs.iter().find(|(_, scrub)| matches!(scrub, Scrub::Due { .. }));
         let Some((log, _)) = due else { return };
-        let (log, readers, replicas) = (*log, readers.clone(), Arc::clone(replicas));
+        let log = *log;
+        let readers = readers.clone();
+        let replicas = Arc::clone(replicas);
         tracing::info!(%log, "the log is damaged; verifying all of it");
         self.task = Some(executor.start(async move {
             name_task("scrubbing", Pace::OnDemand);
@@ -148,6 +152,7 @@ impl Scrubs {
                 *scrub = due();
             }
         }
+
         self.logs.retain(|log, scrub| match scrub {
             Scrub::Due { .. } => true,
             Scrub::Done { at, .. } => kept.contains(log) || !is_late(*at),
@@ -176,8 +181,12 @@ impl Scrubs {
 
 /// Verifies a log up to its current end. Returns whether that end was reached.
 async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogId) -> bool {
-    let (executor, clock) = (&snapshots.executor, &snapshots.clock);
-    let (mut next, mut end, mut misses) = (Offset::ZERO, None, 0);
+    let executor = &snapshots.executor;
+    let clock = &snapshots.clock;
+    let mut next = Offset::ZERO;
+    let mut end = None;
+    let mut misses = 0;
+
     while misses < MISSES_MAX {
         // While the replica restarts, its log is closed. Then the log is shorter until its last
         // entries are applied again.
@@ -189,18 +198,22 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
         if next >= *end.get_or_insert_with(|| reader.end()) {
             return true;
         }
-        let (begun, known) = (clock.now(), reader.file_damage());
+
+        let begun = clock.now();
+        let known = reader.file_damage();
         let verified = snapshots.run(move |snapshots| async move {
             // After the node has ended, no file may be accessed.
             let open = (!snapshots.is_closed()).then_some(reader).ok_or(ReplicaError::Stopping)?;
             Ok(open.scrub(next, PIECE_BYTES).ok())
         });
+
         match verified.await {
             Ok(Some(piece)) if piece.next > next => {
                 let metrics = &snapshots.metrics;
                 metrics.scrubbed_bytes.inc_by(piece.bytes);
                 metrics.scrub_damage.inc_by(wide(new_damage(&known, &piece).count()));
-                (next, misses) = (piece.next, 0);
+                next = piece.next;
+                misses = 0;
             }
             Ok(_) => {
                 misses += 1;
@@ -208,6 +221,7 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
             }
             Err(_) => return false,
         }
+
         let took = clock.now().saturating_sub(begun);
         executor.sleep(took.max(PIECE_TIME.saturating_sub(took))).await;
     }

@@ -43,7 +43,8 @@ pub(in crate::runtime) fn keep_logs_of_children(engine: &Engine, catalogue: &Cat
 impl Replicas {
     /// [`keep_logs_of_children`] for a replica that starts on a running node.
     pub(super) async fn keep_logs_of_children(&self, parent: GroupId) -> Result<(), ReplicaError> {
-        let (engine, catalogue) = (Arc::clone(&self.engine), Arc::clone(&self.published.catalogue.borrow()));
+        let engine = Arc::clone(&self.engine);
+        let catalogue = Arc::clone(&self.published.catalogue.borrow());
         self.blocking(move || {
             let splits = engine.load_checkpoint(parent)?.map(|loaded| splits_in(&loaded.newest));
             keep_logs_of_children(&engine, &catalogue, &splits.unwrap_or_default());
@@ -60,10 +61,12 @@ impl Replicas {
     ) -> Result<(), ReplicaError> {
         let ancestors: Vec<_> = catalogue.ancestors(group).collect();
         for Parent { group: parent, entry, later_replicas } in ancestors.into_iter().rev() {
-            let (engine, here) = (Arc::clone(&self.engine), self.engine.identity());
+            let engine = Arc::clone(&self.engine);
+            let here = self.engine.identity();
             let oldest = self.blocking(move || Ok(engine.oldest_checkpoint(parent)?)).await?;
             let running = self.published.status(parent).map(|status| status.replica);
             let waits = Err(ReplicaError::AwaitsSplit { group, parent, index: entry.index });
+
             match (oldest, running.or_else(|| catalogue.replica_on(parent, here.node, here.incarnation))) {
                 (Some(oldest), _) if oldest.index >= entry.index || seeded!(StartChildEarly) => {}
                 (Some(_), None) if !catalogue.is_group_lost(parent) => self.end(parent).await?,
@@ -106,6 +109,7 @@ impl Replicas {
                 .get(id)
                 .is_some_and(|one| (one.node, one.incarnation) == (here.node, here.incarnation))
         };
+
         if let Some((voter, _)) = placement.genesis.iter().find(|(id, _)| is_here(id))
             && placement.on(here.node).is_none()
             && self.raft_log.replica(group)?.is_none()
@@ -132,6 +136,7 @@ impl Replicas {
             && !catalogue.is_group_lost(group)
             // A replica that has run leaves like any other.
             && self.raft_log.replica(group)?.is_none();
+
         if is_unused {
             self.claim_logs(catalogue, group).await?;
             self.end(group).await?;

@@ -25,7 +25,9 @@ async fn a_replaced_replica_never_starts_again() {
         Arc::new(SimLog::open(disk.storage(), Path::new("/data/raft"), SimLogOptions::default()).unwrap());
     let named = GroupWrite { clear: true, replica: Some(ReplicaId(5)), ..GroupWrite::new(GROUP) };
     raft_log.write(&[named], true).unwrap();
-    let (inbox, apply) = (Arc::new(Inbox::new(executor())), Arc::new(ApplyBox::new()));
+
+    let inbox = Arc::new(Inbox::new(executor()));
+    let apply = Arc::new(ApplyBox::new());
     let wiring = SnapshotWiring {
         inbox: Arc::clone(&inbox),
         apply: Arc::clone(&apply),
@@ -34,6 +36,7 @@ async fn a_replaced_replica_never_starts_again() {
         clock: Arc::new(SystemClock::default()),
         fatal: Fatal::new(|message| panic!("fatal: {message}")),
     };
+
     let reason =
         HaltReason::Outside { group: GROUP, remedy: Remedy::Restart, message: "it runs, or did".to_owned() };
     let successor = GroupStatus::halted(GROUP, ReplicaId(5), reason);
@@ -50,6 +53,7 @@ async fn a_replaced_replica_never_starts_again() {
         checkpointer: crossbeam_channel::unbounded().0,
         scan_turn: Arc::default(),
     };
+
     let refused = replicas.begin(GROUP, ReplicaId(3), None).await.unwrap_err();
     assert!(matches!(refused, ReplicaError::Replaced { successor: ReplicaId(5), .. }), "{refused}");
     replicas.resume(GROUP, ReplicaId(3)).await;

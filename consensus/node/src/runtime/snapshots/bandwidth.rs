@@ -73,6 +73,7 @@ impl Bandwidth {
             credit.bytes -= bytes;
             return None;
         }
+
         let start = budget.free_at.max(now.saturating_sub(BURST));
         let time = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate.max(1));
         budget.free_at = start.saturating_add(time);
@@ -113,8 +114,10 @@ mod tests {
 
     #[test]
     fn all_transfers_share_the_lowest_limit_and_none_times_out() {
-        let (bandwidth, tuning) = (Bandwidth::default(), TransportTuning::default());
+        let bandwidth = Bandwidth::default();
+        let tuning = TransportTuning::default();
         bandwidth.update(LOWEST, Duration::ZERO);
+
         let mut times = vec![Duration::ZERO; tuning.bulk_served_max];
         for _ in 0..10 {
             for (now, group) in times.iter_mut().zip(1..) {
@@ -128,12 +131,14 @@ mod tests {
 
     #[test]
     fn only_the_writes_of_a_group_during_its_copy_raise_its_limit() {
-        let (bandwidth, group) = (Bandwidth::default(), GroupId(1));
+        let bandwidth = Bandwidth::default();
+        let group = GroupId(1);
         let at_once =
             |group, now| (0..9).take_while(|_| bandwidth.delay(group, PIECE, now).is_none()).count();
         bandwidth.update(LOWEST, IDLE);
         bandwidth.applied(group, 5 * PIECE);
         assert_eq!(at_once(group, IDLE), 1);
+
         bandwidth.applied(group, 5 * PIECE);
         assert_eq!((at_once(GroupId(2), IDLE), at_once(group, IDLE)), (0, 5));
         bandwidth.applied(group, 5 * PIECE);

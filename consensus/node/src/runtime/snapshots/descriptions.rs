@@ -60,6 +60,7 @@ impl SnapshotManager {
             let described = answer.and_then(|bytes| SegmentFile::from_bytes(&bytes).ok());
             answers.extend(described.filter(|file| file.base == base).map(|file| (log, file)));
         }
+
         if let Some(known) = locked(&self.descriptions).get_mut(&group) {
             known.borrowed.retain(|(of, file)| (*of, file.base) != (log, base));
             known.borrowed.extend(answers);

@@ -96,6 +96,7 @@ impl SnapshotManager {
         let newest = engine.load_checkpoint(group)?;
         let at_least = newest.map_or(RaftIndex::ZERO, |loaded| loaded.newest.applied.index);
         drop(engine);
+
         let offer = self.wait_for_newest(transport.as_ref(), group, at_least).await?;
         let staging_lock = {
             let mut fetches = locked(&self.fetches);
@@ -106,11 +107,13 @@ impl SnapshotManager {
             fetch.wanted = Some(offer);
             Arc::clone(&fetch.staging_lock)
         };
+
         let _guard = staging_lock.lock().await;
         let staged = self.fetch_all(offer, &Purpose::Repair(damaged.clone())).await;
         if self.is_wanted(&offer) {
             self.release_fetch(group);
         }
+
         let Some((staged, pin)) = staged? else { return Ok(None) };
         let FetchSnapshot { snapshot, digest, from, .. } = offer;
         let fetched_bytes = staged.fetched_bytes;
@@ -151,6 +154,7 @@ impl SnapshotManager {
         let mut peers = transport.connected();
         let first = self.failed_repairs(group).checked_rem(peers.len()).unwrap_or(0);
         peers.rotate_left(first);
+
         for peer in peers {
             match newest_of(transport, peer.node, group, at_least).await {
                 Ok(offer) => return Ok(offer),
@@ -176,6 +180,7 @@ impl SnapshotManager {
         for (log, records) in damaged.iter().take(RANGES_SHOWN) {
             tracing::info!(%log, from = %records.start, to = %records.end, node = %from, "repaired damaged records");
         }
+
         self.transfers.finish(*group, Some((damaged.clone(), *from)));
         let ranges = damaged.len();
         tracing::info!(%group, %snapshot, ranges, node = %from, "replaced damaged segments with copies from another node");
@@ -196,8 +201,10 @@ async fn newest_of(
     if manifest.group != group || manifest.snapshot.index < at_least {
         return Err(SnapshotError::WrongManifest { group, node: from }.into());
     }
+
     let manifest_bytes = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-    let (snapshot, digest) = (manifest.snapshot, digest(&bytes));
+    let snapshot = manifest.snapshot;
+    let digest = digest(&bytes);
     Ok(FetchSnapshot { group, from, snapshot, digest, manifest_bytes })
 }
 

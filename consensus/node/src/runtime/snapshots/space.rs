@@ -28,13 +28,15 @@ pub(super) fn find(
     needed: u64,
 ) -> Result<(), SnapshotError> {
     let group = offer.group;
-    let (ample, free) = (needed.saturating_add(AMPLE_BYTES), measure(engine).free_bytes);
+    let ample = needed.saturating_add(AMPLE_BYTES);
+    let free = measure(engine).free_bytes;
     if ample <= free {
         return Ok(());
     }
     if matches!(purpose, Purpose::Repair(_)) {
         return Err(SnapshotError::DiskFull { group, needed: ample, free });
     }
+
     remove_obsolete(engine, group, offer.digest, &deleted_logs(engine, offer)?)?;
     let spare = measure(engine).spare_bytes;
     if needed > spare {

@@ -28,11 +28,13 @@ impl SnapshotManager {
         if skipped.is_empty() || seeded!(SnapshotSkipsSplit) {
             return Ok(());
         }
+
         let log = raft_log.load(group).map_err(SnapshotError::Unread)?;
         // The log has no terms before a refused entry, so it may have these splits.
         let before_splits =
             skipped.iter().map(|entry| entry.index.get().saturating_sub(1)).min().unwrap_or(0);
         log.check_readable_after(RaftIndex(before_splits)).map_err(SnapshotError::Unread)?;
+
         let Some(entry) = skipped.into_iter().find(|entry| log.term(entry.index) == Some(entry.term)) else {
             return Ok(());
         };
@@ -55,6 +57,7 @@ pub(super) fn keep_files(engine: &Engine, group: GroupId, digest: u64) -> Result
     if group == GroupId::META {
         return Ok(None);
     }
+
     let Some(staged) = staged_checkpoint(engine, group, digest)? else { return Ok(None) };
     let mut skipped = splits_in(&staged);
     skipped.retain(|split| {
@@ -62,6 +65,7 @@ pub(super) fn keep_files(engine: &Engine, group: GroupId, digest: u64) -> Result
             // A new checkpoint would replace one that the disk only refuses to read.
             && matches!(engine.oldest_checkpoint(split.plan.child), Ok(None))
     });
+
     if !skipped.is_empty()
         && let Ok(Some(mut own)) = engine.load_checkpoint(group)
     {

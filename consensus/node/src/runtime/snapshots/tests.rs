@@ -42,10 +42,12 @@ impl Fixture {
         let disk = SimDisk::new(1);
         let (engine, machines) = machines_with_a_batch(&disk);
         prepare(&disk);
+
         let options = SimLogOptions::default();
         let raft_log: Arc<dyn RaftLog> =
             Arc::new(SimLog::open(disk.storage(), Path::new("/data/raft"), options).unwrap());
-        let (inbox, apply) = (Arc::new(Inbox::new(executor())), Arc::new(ApplyBox::new()));
+        let inbox = Arc::new(Inbox::new(executor()));
+        let apply = Arc::new(ApplyBox::new());
         let wiring = SnapshotWiring {
             inbox: Arc::clone(&inbox),
             apply: Arc::clone(&apply),
@@ -139,6 +141,7 @@ async fn an_unused_export_ends_and_the_core_is_told() {
     let fixture = Fixture::new(|_| {});
     fixture.snapshots.export(ExportRequest { group: GROUP, at_least: RaftIndex(1) });
     assert_eq!(fixture.offers(), [RaftIndex(1)]);
+
     let withdrawn = || {
         let told = fixture.inbox.taken();
         told.iter().any(|input| matches!(input, Input::SnapshotWithdrawn { group: GROUP, .. }))
@@ -159,6 +162,7 @@ async fn a_peer_can_request_the_newest_manifest() {
     };
     let refused = ask(3).err().unwrap().to_string();
     assert!(refused.starts_with("E1243") && fixture.wants_checkpoint(), "{refused}");
+
     fixture.checkpoint().await;
     let mut served = ask(3).unwrap();
     let length = usize::try_from(served.total()).unwrap();
@@ -187,6 +191,7 @@ async fn files_that_an_installation_or_a_fetch_needs_are_kept() {
     let mark = InstallMark { index: RaftIndex(90), term: Term(4), digest: 7 };
     let write = GroupWrite { install: InstallChange::Set(mark), ..GroupWrite::new(GROUP) };
     marked.raft_log.write(&[write], true).unwrap();
+
     let wanted = Fixture::with_staged();
     locked(&wanted.snapshots.fetches).entry(GROUP).or_default().wanted = Some(offered());
     for fixture in [&marked, &wanted] {
@@ -195,6 +200,7 @@ async fn files_that_an_installation_or_a_fetch_needs_are_kept() {
         }
         assert!(fixture.has_staged());
     }
+
     // Once no fetch needs the files, the ten minutes start.
     wanted.snapshots.release_fetch(GROUP);
     wanted.at(4_000).await;
@@ -231,6 +237,7 @@ async fn only_errors_that_leave_the_disk_unknown_end_the_process() {
     let path = PathBuf::from("/data/staging/1");
     let unreadable = SnapshotError::Io { path: path.clone(), action: "read", source: Error::other("gone") };
     snapshots.end_if_fatal(unreadable);
+
     // If the disk refuses to read an entry while a replica restarts, only that replica is affected.
     let refused = || RaftLogError::Io { path: path.clone(), action: "read", source: Error::other("gone") };
     snapshots.end_if_fatal(SnapshotError::Unread(refused()));

@@ -70,6 +70,7 @@ impl Transfers {
         if let Some(transfer) = known.running.get_mut(&group) {
             transfer.source = Some(from);
         }
+
         let (sources, sum) = known.received.entry(group).or_default();
         sources.insert(from);
         *sum = sum.saturating_add(bytes);
@@ -77,7 +78,8 @@ impl Transfers {
 
     /// The files of a copy are installed, or those of a repair whose manifest came from a node.
     pub(super) fn finish(&self, group: GroupId, repair: Option<(Ranges, NodeId)>) {
-        let (mut known, (repaired, from)) = (locked(&self.0), repair.unzip());
+        let mut known = locked(&self.0);
+        let (repaired, from) = repair.unzip();
         // After a restart, all files may have been in staging already.
         let (sources, bytes) =
             known.received.remove(&group).unwrap_or_else(|| (from.into_iter().collect(), 0));

@@ -56,6 +56,7 @@ pub(super) fn prepare(config: &NodeConfig, notes: &mut Vec<String>) -> Result<()
         }
         (Err(error), _) => return Err(error.into()),
     };
+
     if found.cluster != config.cluster || found.node != config.node {
         return Err(StartError::Foreign {
             dir: config.data_dir.clone(),
@@ -65,6 +66,7 @@ pub(super) fn prepare(config: &NodeConfig, notes: &mut Vec<String>) -> Result<()
             found_cluster: found.cluster,
         });
     }
+
     raft_volume::attach(config.storage.as_ref(), &config.data_dir, config.raft_dir.as_deref())?;
     match &config.start {
         Start::Rejoin { given_up } if found.incarnation != config.incarnation => {
@@ -77,8 +79,11 @@ pub(super) fn prepare(config: &NodeConfig, notes: &mut Vec<String>) -> Result<()
 }
 
 fn format(config: &NodeConfig) -> Result<(), StartError> {
-    let (cluster, node, incarnation) = (config.cluster, config.node, config.incarnation);
-    let (storage, raft_dir) = (config.storage.as_ref(), config.raft_dir.as_deref());
+    let cluster = config.cluster;
+    let node = config.node;
+    let incarnation = config.incarnation;
+    let storage = config.storage.as_ref();
+    let raft_dir = config.raft_dir.as_deref();
     raft_volume::check(storage, &config.data_dir, raft_dir)?;
     Engine::format(&config.storage, &config.data_dir, NewIdentity { cluster, node, incarnation })?;
     Ok(raft_volume::attach(storage, &config.data_dir, raft_dir)?)
@@ -98,10 +103,12 @@ fn renew(
     };
     let incarnation = config.incarnation;
     let mut options = engine_options(config);
+
     if given_up == GivenUp::Everything {
         // Nobody has checked that the cluster has these records.
         options.quarantine = quarantine::Limits::PERMANENT;
     }
+
     let engine = Engine::open(config.storage.clone(), &config.data_dir, options)?;
     let why =
         format!("incarnation {before} of this directory was retired; the node joins again as {incarnation}");
@@ -112,6 +119,7 @@ fn renew(
             notes.push(format!("moved {name} to quarantine: {}", moved.piece.display()));
         }
     }
+
     drop(engine);
     Engine::renew(config.storage.as_ref(), &config.data_dir, incarnation)?;
     notes.push(why);
@@ -124,7 +132,8 @@ fn exists(storage: &dyn Storage, path: &Path) -> Result<bool, StartError> {
         Ok(entries) => Ok(entries.iter().any(|entry| path.ends_with(&entry.name))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(source) => {
-            let (path, action) = (dir.to_path_buf(), "list");
+            let path = dir.to_path_buf();
+            let action = "list";
             Err(StartError::Engine(OpenError::Io { path, action, source }))
         }
     }

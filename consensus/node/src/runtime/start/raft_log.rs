@@ -182,6 +182,7 @@ pub(super) fn open(
         seen @ (Seen::Read | Seen::Damaged | Seen::Unreadable | Seen::Refused) => seen,
     };
     let row = decide(Part::Whole, seen);
+
     tracing::warn!(row = row.name, "cannot read the raft log: {error}");
     match (row.verdict, error) {
         (RaftLogAction::Quarantine, error) => quarantine(config, engine, &error, notes),
@@ -193,7 +194,8 @@ pub(super) fn open(
 /// Whether the checkpoint of the meta group has a replica on this node, and a voter on another one.
 fn has_other_voters(engine: &Engine) -> bool {
     let Ok(Some(loaded)) = engine.load_checkpoint(GroupId::META) else { return false };
-    let (members, node) = (loaded.newest.members, engine.identity().node);
+    let members = loaded.newest.members;
+    let node = engine.identity().node;
     members.replica_on(node).is_some() && !members.count_only_on(node)
 }
 
@@ -229,6 +231,7 @@ fn quarantine(
     let dir = engine.raft_log_dir();
     let why = error.to_string();
     notes.push(why.clone());
+
     // After a failure here, moving the whole raft log may still work, because that copies nothing.
     let pieces = begin_after_damage(engine, &dir, &why);
     let pieces = pieces.inspect_err(|error| notes.push(format!("cannot shorten the raft log: {error}")));
@@ -239,6 +242,7 @@ fn quarantine(
             opened => return Ok(opened?),
         }
     }
+
     let moved = engine.quarantine(&dir, &why)?;
     notes.push(format!("moved the raft log to quarantine: {}", moved.piece.display()));
     Ok(attempt(config, engine)?)

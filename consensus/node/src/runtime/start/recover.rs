@@ -116,15 +116,20 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     let open_votes = || Votes::open(engine.storage().as_ref(), &config.data_dir);
     let (mut votes, found) = engine.with_reserve(open_votes, lacks_space)?;
     notes.extend(found.damage.iter().map(ToString::to_string));
+
     let founding = begin_cluster(&engine, raft_log.as_ref(), &found, config)?;
     let groups = groups(&engine, raft_log.as_ref())?;
     config.metrics.groups.set(u64::try_from(groups.len()).unwrap_or(u64::MAX));
+
     let unfinished = finish_installs(&engine, raft_log.as_ref(), &groups, &mut notes);
     let mut machines = Machines::open(Arc::clone(&engine), &[])
         .map_err(|error| StartError::Interrupted { reason: error.to_string() })?
         .knowing(config.tuning.apply_version_max);
-    let (mut starts, mut absent, mut loss) = (Vec::new(), Vec::new(), None);
+    let mut starts = Vec::new();
+    let mut absent = Vec::new();
+    let mut loss = None;
     let disk = Disk { engine: &engine, raft_log: raft_log.as_ref(), votes_file: &found, identity };
+
     for group in &groups {
         match disk.find(&mut machines, *group) {
             GroupStart::Replica(start) => starts.push(*start),
@@ -138,6 +143,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
         }
         config.metrics.recovered_groups.inc();
     }
+
     votes.record(&votes_behind(&starts))?;
     if let Some(why) = &loss {
         halt_all(&mut starts, &mut absent, |group, replica| lost_status(group, replica, why.clone()));
@@ -146,16 +152,19 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
         let retired = |group, replica| GroupStatus::halted(group, replica, HaltReason::Retired);
         halt_all(&mut starts, &mut absent, retired);
     }
+
     notes.extend(engine.report().notes());
     engine.keep_report();
     config.metrics.set_recovered(engine.recovery_counts());
     notes.extend(absent.iter().filter_map(|status| Some(status.halted.as_ref()?.to_string())));
     notes.dedup();
+
     // The logs of a replica without its checkpoint may be all that is left of it. No checkpoint names
     // them, so the engine would delete them.
     if starts.iter().any(ReplicaStart::lacks_checkpoint) {
         engine.keep_unopened();
     }
+
     let core = core(config, identity, starts, &raft_log)?;
     // If a replica does not run, the files of all unopened logs stay until all replicas run.
     let halted = !absent.is_empty() || core.statuses().iter().any(|status| status.halted.is_some());
@@ -163,6 +172,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     for note in &notes {
         tracing::warn!("{note}");
     }
+
     let found = found.votes;
     Ok(Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding })
 }
@@ -205,8 +215,10 @@ fn core(
     groups: Vec<ReplicaStart>,
     raft_log: &Arc<dyn RaftLog>,
 ) -> Result<NodeCore, StartError> {
-    let (ticks, limits) = (config.tuning.ticks, config.tuning.limits);
-    let (boot, seed) = (identity.boot_epoch, config.seed);
+    let ticks = config.tuning.ticks;
+    let limits = config.tuning.limits;
+    let boot = identity.boot_epoch;
+    let seed = config.seed;
     Ok(NodeCore::new(CoreConfig { boot, groups, ticks, limits, seed, routed_log }, raft_log)?)
 }
 
@@ -219,6 +231,7 @@ fn open(config: &NodeConfig, notes: &mut Vec<String>) -> Result<(Arc<Engine>, Ar
         let raft_log = raft_log::open(config, &engine, notes)?;
         Ok((engine, raft_log))
     };
+
     let (engine, raft_log) = open(notes)?;
     let Identity { boot_epoch, incarnation, .. } = engine.identity();
     let nothing = raft_log.load(GroupId::META).is_ok_and(|log| log.replica.is_none())
@@ -226,12 +239,14 @@ fn open(config: &NodeConfig, notes: &mut Vec<String>) -> Result<(Arc<Engine>, Ar
     if boot_epoch <= BootEpoch(1) || incarnation == config.incarnation || !nothing {
         return Ok((engine, raft_log));
     }
+
     // No replica has run, and a genesis may name this incarnation already.
     if matches!(config.start, Start::ByRule(_))
         && matches!(founding::read(&engine)?, Some(Stage::Empty | Stage::Chosen(_) | Stage::Duplicate))
     {
         return Ok((engine, raft_log));
     }
+
     drop((engine, raft_log));
     Engine::renew(config.storage.as_ref(), &config.data_dir, config.incarnation)?;
     notes.push(format!(
@@ -273,9 +288,11 @@ fn write_genesis(
         let unnamed = log.replica.is_none_or(|replica| replica == own);
         Ok(empty && unnamed && !votes.votes.contains_key(&group) && engine.load_checkpoint(group)?.is_none())
     };
+
     if !untouched(GroupId::META).unwrap_or(false) {
         return Ok(());
     }
+
     let data_groups: Vec<_> = (1..=u64::from(config.data_groups)).map(GroupId).collect();
     for group in data_groups.iter().copied().chain([GroupId::META]) {
         raft_log.write(&[GroupWrite { clear: true, replica: Some(own), ..GroupWrite::new(group) }], true)?;
@@ -316,6 +333,7 @@ impl Disk<'_> {
                 return self.unreadable(machines, group, &members, &error.into());
             }
         };
+
         let loaded = match (loaded, log.replica) {
             (Ok(loaded), _) => loaded,
             (Err(error), Some(replica)) => {
@@ -341,6 +359,7 @@ impl Disk<'_> {
             // The files are from an older incarnation.
             (Err(_), None) => return GroupStart::Nothing,
         };
+
         match (log.replica, loaded) {
             (Some(replica), loaded) => {
                 let vote = self.votes_file.votes.get(&group).copied();
@@ -383,6 +402,7 @@ impl Disk<'_> {
         // A first member that was removed before it stored anything has the same files as a new one.
         let genesis = catalogue.genesis_of(group, replica, self.identity.node).filter(|_| is_listed);
         let Beginning { first, start, .. } = held.begin(group, replica, genesis);
+
         if let Some(first) = first {
             if let Err(error) = self.engine.write_checkpoint(&first) {
                 return GroupStart::Lost(replica, halted(group, &error.into(), ""));
@@ -403,6 +423,7 @@ impl Disk<'_> {
             // then.
             return GroupStart::Nothing;
         }
+
         self.open(machines, start)
             .unwrap_or_else(|error| GroupStart::Lost(replica, halted(group, &error, "")))
     }
@@ -417,6 +438,7 @@ impl Disk<'_> {
             }
             return Ok(GroupStart::Damaged(Box::new(status?)));
         }
+
         let covered = start.checkpoint.applied.index;
         let _pin = protect_references(self.engine, self.raft_log, group, &start.log, covered)?;
         if !start.is_blank() {
@@ -453,6 +475,7 @@ impl Disk<'_> {
             Ok(None) => None,
             Err(_) => self.may_have(&machines.catalogue(), group).then_some(ReplicaId::ZERO),
         };
+
         let Some(replica) = replica else { return GroupStart::Nothing };
         // The node needs its catalogue, and the meta group has no logs.
         let opened = if group == GroupId::META { machines.reopen(group) } else { Ok(()) };
@@ -473,6 +496,7 @@ impl Disk<'_> {
             let replica = members.replica_on(self.identity.node).unwrap_or_default();
             return GroupStart::Forgotten(replica, error.to_string());
         }
+
         let Ok(Some(replica)) = self.raft_log.replica(group) else {
             let replica = members.replica_on(self.identity.node).unwrap_or_default();
             return GroupStart::Forgotten(replica, error.to_string());
@@ -480,10 +504,12 @@ impl Disk<'_> {
         if !members.contains(replica) {
             return GroupStart::Lost(replica, halted(group, error, ""));
         }
+
         // A restart may read the entries, and their references need frames that opening could cut.
         let may_refer = group != GroupId::META
             && error.remedy() == Remedy::Restart
             && !members.count_only_on(self.identity.node);
+
         // Otherwise the group stays readable up to its checkpoint.
         let opened = if may_refer { Ok(()) } else { machines.reopen(group) };
         let opened = opened.map_or_else(|error| format!("; {error}"), |()| String::new());
@@ -509,11 +535,13 @@ impl Disk<'_> {
         let known = machines.catalogue().member(self.identity.node).map(|known| known.incarnation);
         let is_older = self.has_read_catalogue(machines)
             && known.is_none_or(|known| known != UNBOUND && known != self.identity.incarnation);
+
         if is_older {
             machines.forget(group);
             self.clear_members(checkpoint);
             return GroupStart::Nothing;
         }
+
         // The members of the meta group matter for every group, because only the meta group can let
         // the node join again.
         let meta = machines.checkpoint_facts(GroupId::META).map(|meta| meta.members);
@@ -523,6 +551,7 @@ impl Disk<'_> {
             "the node joins again and gets its data from the other nodes, once each of its groups has a \
              majority without it; if one never has, see `tidelog cluster recover`"
         };
+
         let opened = opened.map_or_else(|error| format!("; {error}"), |()| String::new());
         GroupStart::Forgotten(
             replica,
@@ -539,7 +568,8 @@ impl Disk<'_> {
     /// describes files that snapshots can reuse. With members, it would look like evidence of a
     /// lost replica as soon as the catalogue lists the new incarnation.
     fn clear_members(&self, checkpoint: Checkpoint) {
-        let (group, members) = (checkpoint.group, Members::default());
+        let group = checkpoint.group;
+        let members = Members::default();
         if let Err(error) = self.engine.write_checkpoint(&Checkpoint { members, ..checkpoint }) {
             tracing::warn!(
                 %group,

@@ -34,6 +34,7 @@ fn a_vote_that_the_votes_file_lacks_is_copied_from_the_raft_log() {
         let log = GroupLog { hard_state, ..GroupLog::default() };
         votes_behind(&[ReplicaStart { group, replica: ReplicaId(1), checkpoint, log, vote: known }])
     };
+
     let written = vec![vote(5, Some(ReplicaId(2)))];
     assert_eq!(copied(None), written);
     assert_eq!(copied(Some(vote(4, Some(ReplicaId(3))))), written);
@@ -49,8 +50,10 @@ fn a_vote_that_the_votes_file_lacks_is_copied_from_the_raft_log() {
 fn the_id_and_votes_of_a_removed_replica_are_no_evidence_of_a_loss() {
     let disk = SimDisk::new(1);
     let (engine, mut machines) = machines_with_a_batch(&disk);
-    let (group, replica) = (GroupId(9), ReplicaId(6));
+    let group = GroupId(9);
+    let replica = ReplicaId(6);
     assert!(machines.catalogue().members().next().is_some() && machines.catalogue().group(group).is_none());
+
     let raft_log = SimLog::open(disk.storage(), Path::new("/data/raft"), SimLogOptions::default()).unwrap();
     let ended = GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) };
     raft_log.write(&[ended], true).unwrap();
@@ -69,11 +72,13 @@ fn files_of_an_older_incarnation_are_no_evidence_against_the_new_one() {
     let sim = SimDisk::new(1);
     let (engine, machines) = machines_with_a_batch(&sim);
     drop((machines, engine));
+
     let data = Path::new("/data");
     let meta = data.join("checkpoints").join(GroupId::META.to_string());
     for found in sim.storage().list(&meta).unwrap() {
         sim.storage().remove(&meta.join(&found.name)).unwrap();
     }
+
     Engine::renew(sim.storage().as_ref(), data, Incarnation(2)).unwrap();
     let raft_log = SimLog::open(sim.storage(), &data.join("raft"), SimLogOptions::default()).unwrap();
     let find = |engine: &Arc<Engine>| {
@@ -83,6 +88,7 @@ fn files_of_an_older_incarnation_are_no_evidence_against_the_new_one() {
         drop(disk.find(&mut machines, GroupId::META));
         disk.find(&mut machines, GROUP)
     };
+
     let options = || Options { reserve_bytes: 0, ..Options::new(TimestampMs(0)) };
     let engine = Engine::open(sim.storage(), data, options()).unwrap();
     assert!(matches!(find(&engine), GroupStart::Nothing), "the node has no catalogue yet");
@@ -104,6 +110,7 @@ fn a_catalogue_that_cannot_be_opened_hides_no_loss() {
     let sim = SimDisk::new(1);
     let (engine, machines) = machines_with_a_batch(&sim);
     drop(machines);
+
     let raft_log = SimLog::open(sim.storage(), Path::new("/data/raft"), SimLogOptions::default()).unwrap();
     let votes = VotesFound::default();
     let disk = Disk { engine: &engine, raft_log: &raft_log, votes_file: &votes, identity: engine.identity() };

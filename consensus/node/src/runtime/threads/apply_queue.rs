@@ -126,6 +126,7 @@ impl ApplyBox {
         if self.is_slow() {
             return false;
         }
+
         let mut bytes = 0_usize;
         items.iter().all(|item| {
             let ApplyInput::Apply(task) = item else { return false };

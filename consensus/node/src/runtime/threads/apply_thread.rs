@@ -230,6 +230,7 @@ impl Worker<ApplyInput> for ApplyThread {
             self.published.set_apply_began(self.clock.now());
             self.take(input);
         }
+
         self.apply_together(&mut tasks);
         let slow = self.clock.now().saturating_sub(begun) >= SLOW;
         match (slow, round) {
@@ -237,6 +238,7 @@ impl Worker<ApplyInput> for ApplyThread {
             (false, true) => self.mailbox.trust_disk(),
             (false, false) => {}
         }
+
         if round {
             self.bandwidth.update(self.machines.catalogue().balance().copy_bytes_per_second, begun);
             self.flush_due_buffers();
@@ -314,6 +316,7 @@ impl ApplyThread {
             // Otherwise the machine deletes these logs, which may be the only copy of their records.
             self.machines.forget(group);
         }
+
         self.machines.reopen(group)?;
         drop(pin);
         self.begin(group);
@@ -385,12 +388,15 @@ impl ApplyThread {
             // alone.
             self.state.pacer.soon(group);
         }
+
         if self.state.pacer.applied(group, bytes) || several {
             self.mailbox.call();
         }
+
         for sync in self.machines.early_syncs(group) {
             self.checkpointer.send(CheckpointerInput::Sync(sync)).unwrap_or_default();
         }
+
         // Before the answers, so that a proposer finds the effect of its entry in the catalogue.
         if applied.outcomes.iter().any(|(_, outcome)| outcome.changes_intent()) {
             self.state.reconcile_due = true;
@@ -398,8 +404,10 @@ impl ApplyThread {
         } else if applied.outcomes.iter().any(|(_, outcome)| *outcome == Outcome::Recorded) {
             self.published.set_catalogue(self.machines.catalogue(), false);
         }
+
         self.published.set_applied(group, applied.applied.index);
-        let (mut told, now) = (Vec::with_capacity(applied.outcomes.len()), self.clock.now());
+        let mut told = Vec::with_capacity(applied.outcomes.len());
+        let now = self.clock.now();
         for (token, outcome) in applied.outcomes {
             self.state.removals.applied(group, &outcome, now);
             // An older release learns from the checkpoint that it must not start: see `crate::downgrade`.
@@ -410,6 +418,7 @@ impl ApplyThread {
                 self.state.pacer.soon(group);
                 self.mailbox.call();
             }
+
             match token {
                 // A refused proposal is not repeated until something else changes.
                 Some(token) if self.state.reconciling.remove(&token) => {}
@@ -417,11 +426,13 @@ impl ApplyThread {
                 None => {}
             }
         }
+
         self.raft.answer(&self.waiters, told);
         self.raft.push_input(Input::Applied { group, index: applied.applied.index });
         if self.state.stalled.contains_key(&group) {
             note_attempt("apply", format_args!("raft group {group}"), applied.stopped.as_ref());
         }
+
         match applied.stopped {
             None => {
                 if self.state.stalled.remove(&group).is_some() {
@@ -448,6 +459,7 @@ impl ApplyThread {
         if !self.state.leading.contains(&group) {
             self.waiters.release(group, &entries);
         }
+
         let again_at = self.clock.now().saturating_add(STALL_RETRY_INTERVAL);
         self.state.stalled.insert(group, Stalled { entries, again_at });
     }
@@ -459,6 +471,7 @@ impl ApplyThread {
         for (group, stalled) in self.state.stalled.iter_mut().filter(|(_, stalled)| stalled.again_at <= now) {
             due.push(ApplyTask { group: *group, entries: std::mem::take(&mut stalled.entries) });
         }
+
         for task in due {
             if self.machines.is_within_bundle(task.group) {
                 self.finish_bundle(task);
@@ -525,6 +538,7 @@ impl ApplyThread {
             Err(ReplicaError::Stopping) => {}
             Err(error) => self.halt(group, &error),
         }
+
         if !closing.is_empty() {
             let logs = self.close(group);
             closing.into_iter().for_each(|done| answer(done, logs.clone()));
@@ -538,6 +552,7 @@ impl ApplyThread {
                 self.state.pacer.soon(group);
                 continue;
             }
+
             let status = self.published.status(group);
             // A halted replica knows no durable entry. Its checkpoint may be the only proof that it has lost some.
             if status.as_ref().is_some_and(|status| status.halted.is_none()) {
@@ -546,6 +561,7 @@ impl ApplyThread {
                 }
                 self.machines.note_damage(group);
             }
+
             let durable = status.map(|status| status.durable).unwrap_or_default();
             if let Some(job) = self.machines.checkpoint_job(group, durable) {
                 self.state.pacer.began(group);
@@ -574,7 +590,10 @@ impl ApplyThread {
         if let Err(error) = removed {
             tracing::warn!("{error}");
         }
-        let (group, newest, compact_to) = (done.group, done.newest, done.compact_to);
+
+        let group = done.group;
+        let newest = done.newest;
+        let compact_to = done.compact_to;
         self.raft.push_input(Input::Checkpointed { group, newest, compact_to, spare_bytes });
         self.checkpoint_ended(group);
     }

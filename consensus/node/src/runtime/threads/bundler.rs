@@ -99,6 +99,7 @@ impl Bundler {
                 }
             }
         }
+
         self.end_round(&mut round, &mut bundled);
         inputs.append(&mut bundled);
     }
@@ -140,6 +141,7 @@ impl GroupRound {
             |draft: &Draft| draft.appends.len() < BUNDLED_APPENDS_MAX && draft.bytes + bytes <= bytes_max;
         let next_draft = self.next_draft.entry(next.append.log).or_default();
         let mut later = self.drafts.iter_mut().enumerate().skip(*next_draft);
+
         if let Some((place, draft)) = later.find(|(_, draft)| has_space(draft)) {
             draft.appends.push(next);
             draft.bytes += bytes;

@@ -167,6 +167,7 @@ mod tests {
         assert!(pacer.applied(GROUPS[0], 1), "now");
         assert!(!pacer.applied(GROUPS[0], 1), "it was due before");
         assert_eq!(pacer.due(Duration::from_secs(2)), [GROUPS[0]]);
+
         pacer.soon(GROUPS[1]);
         assert_eq!(pacer.due(Duration::from_secs(3)), [GROUPS[1]]);
         assert_eq!(pacer.due(Duration::from_secs(31)), []);
@@ -219,15 +220,18 @@ mod tests {
         assert_eq!(pacer.due(Duration::ZERO), [GROUPS[0]]);
         pacer.began(GROUPS[0]);
         pacer.finish();
+
         let mut taken = Vec::new();
         for round in 0..10 {
             for group in GROUPS {
                 pacer.applied(group, 10 * PACE.bytes);
             }
+
             for group in pacer.due(Duration::from_secs(round * 60)) {
                 pacer.began(group);
                 taken.push(group);
             }
+
             assert_eq!(pacer.is_finished(), round > 2, "round {round}");
             if round < 2 {
                 pacer.ended(GROUPS[0]);
@@ -236,6 +240,7 @@ mod tests {
                 GROUPS.iter().for_each(|group| pacer.ended(*group));
             }
         }
+
         taken.sort();
         assert_eq!(taken, GROUPS);
     }

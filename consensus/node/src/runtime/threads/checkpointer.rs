@@ -133,6 +133,7 @@ impl NodeThread for Checkpointer {
                 Err(end) => break end,
             }
         };
+
         if inputs.is_empty() && end == TryRecvError::Disconnected {
             return NextStep::Never;
         }
@@ -145,6 +146,7 @@ impl NodeThread for Checkpointer {
             self.fatal.end(&error.to_string());
             return NextStep::Never;
         }
+
         self.measure();
         NextStep::Within(MEASURE_EVERY)
     }
@@ -158,7 +160,8 @@ impl Checkpointer {
     /// Processes all `inputs`. The syncs come last. Only the newest sync of each log is done,
     /// because it covers the earlier ones. So a busy disk gets fewer and larger syncs.
     fn work(&self, inputs: Vec<CheckpointerInput>) -> Result<(), DiskUnknown> {
-        let (mut compacted, mut syncs) = (false, BTreeMap::new());
+        let mut compacted = false;
+        let mut syncs = BTreeMap::new();
         for input in inputs {
             note_progress();
             match input {
@@ -180,6 +183,7 @@ impl Checkpointer {
                 }
             }
         }
+
         self.sync(syncs)?;
         if compacted { self.purge() } else { Ok(()) }
     }
@@ -189,6 +193,7 @@ impl Checkpointer {
         if let Some(gone) = self.not_in_place() {
             return Some(DiskUnknown::NotInPlace(gone));
         }
+
         let mut dirs =
             std::iter::once(self.engine.dir()).chain(self.engine.raft_volume().map(RaftVolume::dir));
         dirs.find_map(|dir| {
@@ -211,6 +216,7 @@ impl Checkpointer {
         let group = job.checkpoint().group;
         let begun = self.clock.now();
         self.metrics.checkpoints_running.set(1);
+
         let written = self.apply.while_syncing(|| job.run_with(|| self.make_space()));
         self.metrics.checkpoints_running.set(0);
         note_attempt("checkpoints", format_args!("raft group {group}"), written.as_ref().err());
@@ -267,6 +273,7 @@ impl Checkpointer {
         if let Some(Err(error)) = scarce_bytes.map(|free| self.raft_log.shrink(free / 2)) {
             tracing::warn!("cannot shrink the raft log yet: {error}");
         }
+
         let purged = self.raft_log.purge();
         note_attempt("deleting files", "the raft log", purged.as_ref().err());
         match purged {
@@ -296,6 +303,7 @@ impl Checkpointer {
         if is_walk_due || reported.is_ok_and(|free| free < self.free_bytes_min) {
             self.engine.measure_preallocation();
         }
+
         let space = self.engine.disk_space();
         let raft_space = self.engine.raft_volume().map_or(space, RaftVolume::space);
         let is_low = space.free_bytes < self.free_bytes_min;
@@ -303,6 +311,7 @@ impl Checkpointer {
         self.metrics.raft_log_free_bytes.set(raft_space.free_bytes);
         self.metrics.raft_log_bytes.set(self.raft_log.disk_bytes());
         self.metrics.free_bytes.set(space.free_bytes);
+
         let written = [
             ("segments", self.engine.segment_bytes_written()),
             ("checkpoints", self.engine.checkpoint_bytes_written()),
@@ -311,18 +320,22 @@ impl Checkpointer {
             let counter = self.metrics.written_bytes.get_or_create(&[("kind", kind)]);
             counter.inc_by(bytes.saturating_sub(counter.get()));
         }
+
         let buffered = &self.metrics.buffered_bytes;
         buffered.inc_by(self.engine.bytes_buffered().saturating_sub(buffered.get()));
         let served = &self.metrics.tail_cache_served_bytes;
         served.inc_by(self.engine.tail_cache_served_bytes().saturating_sub(served.get()));
         self.metrics.set_recovered(self.engine.recovery_counts());
+
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));
         // The raft log and a segment each get a letter.
         let letter_bytes = space.spare_bytes.min(raft_space.spare_bytes) / 2;
+
         // The largest letter has a quarter of `free_bytes_min`.
         let is_scarce = raft_space.spare_bytes < self.free_bytes_min / 2;
         self.measured.scarce_bytes = is_scarce.then_some(raft_space.free_bytes);
+
         let is_exhausted = space.is_exhausted || raft_space.is_exhausted;
         let fullness = if is_exhausted { Fullness::Exhausted } else { Fullness::Full { letter_bytes } };
         if self.full_disks.set_full(refused.then_some(fullness)) {
@@ -334,6 +347,7 @@ impl Checkpointer {
                 "free disk space has crossed the limit for appends"
             );
         }
+
         let full_in = self.measured.forecast.update(now, space.free_bytes);
         self.metrics.set_disk_full_in(full_in);
         if self.measured.forecast.is_warning_due(now, full_in) {
@@ -344,6 +358,7 @@ impl Checkpointer {
                 "the disk will be full soon if usage keeps growing"
             );
         }
+
         self.snapshots.expire(now);
         self.measured.spare_bytes = raft_space.free_bytes.saturating_sub(self.free_bytes_min);
         if refused {

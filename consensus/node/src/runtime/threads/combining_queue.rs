@@ -128,6 +128,7 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         if queue.closed {
             return Err(NotTaken::Closed);
         }
+
         let after = queue.bytes.saturating_add(bytes);
         if queue.items.len() >= self.items_max || queue.bytes > 0 && after > self.bytes_max {
             return Err(NotTaken::Full);
@@ -207,6 +208,7 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         if !may(&queue.items) {
             return false;
         }
+
         std::mem::swap(into, &mut queue.items);
         queue.bytes = 0;
         true

@@ -46,6 +46,7 @@ pub(super) fn after(executor: &dyn Executor, rest: Rest) {
     if let Some(apply) = rest.apply {
         apply.work_here();
     }
+
     let Some(last) = rest.last else { return };
     if executor.defers_work() {
         executor.spawn(Box::pin(async move {

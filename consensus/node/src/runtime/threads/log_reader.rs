@@ -32,6 +32,7 @@ impl NodeThread for LogReader {
         if self.ending.try_recv() == Err(TryRecvError::Disconnected) {
             return NextStep::Never;
         }
+
         let read = match self.reads.try_recv() {
             Ok(read) => read,
             Err(TryRecvError::Empty) => return NextStep::Within(Duration::MAX),
@@ -72,11 +73,14 @@ mod tests {
             SimLog::open(SimDisk::new(1).storage(), "/raft".as_ref(), SimLogOptions::default()).unwrap();
         let entries = (1..=3).map(|index| Entry { index, term: 1, ..Entry::default() }).collect();
         log.write(&[GroupWrite { entries, ..GroupWrite::new(GROUP) }], true).unwrap();
+
         let (asking, reads) = unbounded();
         for low in [2, 9] {
-            let (low, high) = (RaftIndex(low), RaftIndex(low + 1));
+            let high = RaftIndex(low + 1);
+            let low = RaftIndex(low);
             asking.send(LogRead { group: GROUP, term: Term(1), low, high, bytes_max: 1 }).unwrap();
         }
+
         let (end, ending) = bounded(0);
         let raft = Arc::new(Inbox::new(executor()));
         (LogReader { reads, ending, raft_log: Arc::new(log), raft }, end)
@@ -87,6 +91,7 @@ mod tests {
         let (mut reader, _end) = reader_with_requests();
         let raft = Arc::clone(&reader.raft);
         run(&mut reader);
+
         let mut found = Vec::new();
         for input in raft.taken() {
             let Input::LogRead { read, found: entries } = input else { panic!("{input:?}") };

@@ -51,14 +51,19 @@ impl Pool {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let (count, queue, mut jobs) = (jobs.len(), self.queue.clone(), jobs.into_iter());
+        let count = jobs.len();
+        let queue = self.queue.clone();
+        let mut jobs = jobs.into_iter();
         // No thread is woken for the first job.
-        let (first, (done, results)) = (jobs.next(), bounded::<T>(count));
+        let first = jobs.next();
+        let (done, results) = bounded::<T>(count);
+
         for job in jobs {
             let done = done.clone();
             // This pool has a receiver itself, so the queue is open.
             self.jobs.send(Box::new(move || drop(done.send(run_job(job))))).unwrap_or_default();
         }
+
         let others = std::iter::from_fn(move || next_result(&results, &queue));
         first.into_iter().map(run_job).chain(others).take(count)
     }

@@ -100,6 +100,7 @@ impl Published {
                 if same {
                     continue;
                 }
+
                 changed = true;
                 let shown = Arc::make_mut(shown);
                 match (found, status.map(Arc::new)) {
@@ -181,6 +182,7 @@ mod tests {
             watching.mark_unchanged();
             woken
         };
+
         assert!(!woken(None));
         assert!(woken(Some(status(1))));
         assert!(!woken(Some(status(1))));

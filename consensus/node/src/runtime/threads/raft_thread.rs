@@ -110,9 +110,11 @@ impl Worker<Input> for EffectExecutor {
             }
             changed |= self.collect();
         }
+
         if changed {
             self.publish();
         }
+
         let apply = std::mem::take(&mut self.handed).then(|| Arc::clone(&self.thread.apply));
         let writer = std::mem::take(&mut self.unwoken).then(|| self.thread.writer.clone());
         let notices = std::mem::take(&mut self.notices);
@@ -137,11 +139,15 @@ pub(in crate::runtime) struct RaftLoop {
 impl RaftLoop {
     /// Executes the first effects of the core, and makes the core the worker of its queue.
     pub(in crate::runtime) fn new(thread: RaftThread) -> Self {
-        let (inbox, clock, tick) = (Arc::clone(&thread.inbox), Arc::clone(&thread.clock), thread.tick);
+        let inbox = Arc::clone(&thread.inbox);
+        let clock = Arc::clone(&thread.clock);
+        let tick = thread.tick;
         if let Some(observer) = &thread.observer {
             observer.begins(&thread.core.statuses());
         }
-        let (effects, persists) = (Effects::default(), (0, 0, 0));
+
+        let effects = Effects::default();
+        let persists = (0, 0, 0);
         let notices = Vec::new();
         let ticked_at = clock.now();
         let mut executor =
@@ -151,6 +157,7 @@ impl RaftLoop {
         executor.publish();
         executor.thread.apply.call();
         inbox.queue.set_worker(Box::new(executor));
+
         let next_tick = clock.now().saturating_add(tick);
         Self { inbox, clock, tick, next_tick }
     }
@@ -164,6 +171,7 @@ impl RaftLoop {
             self.next_tick = self.next_tick.saturating_add(self.tick);
             ticks = ticks.saturating_add(1);
         }
+
         if self.next_tick <= now {
             self.next_tick = now.saturating_add(self.tick);
         }
@@ -175,6 +183,7 @@ impl NodeThread for RaftLoop {
         if self.inbox.queue.has_ended() {
             return NextStep::Never;
         }
+
         self.queue_ticks();
         let worked = self.inbox.process();
         assert!(worked != Worked::Broken, "a thread panicked while it ran the core");
@@ -228,6 +237,7 @@ impl EffectExecutor {
         if ticks > 0 {
             self.feed(Input::Delayed(Delay::Pause { ticks }));
         }
+
         let timeout = self.thread.tick.saturating_mul(self.thread.core.election_ticks());
         self.thread.published.set_election_timeout(timeout);
         self.thread.metrics.election_timeout.set(timeout.as_secs_f64());
@@ -244,6 +254,7 @@ impl EffectExecutor {
                 }
             }
         }
+
         if let Input::Stop { group } = &input {
             // The next replica or the next start finishes an installation that has a mark, or
             // clears it.
@@ -262,6 +273,7 @@ impl EffectExecutor {
         if let Some(observer) = &thread.observer {
             observer.demands(&thread.core, effects);
         }
+
         let mark = effects.persists.last().map_or(0, |persist| persist.number);
         thread.installs.extend(effects.installs.drain(..).map(|install| (mark, install)));
         let answers = !effects.applies.is_empty();
@@ -270,10 +282,12 @@ impl EffectExecutor {
             thread.writer.put(WriterInput::Persist(persist));
             *unwoken = true;
         }
+
         if *unwoken && (answers || effects.sends.is_empty()) {
             thread.writer.wake();
             *unwoken = false;
         }
+
         for outgoing in effects.sends.drain(..) {
             if answers && is_notice(&outgoing) {
                 notices.push(outgoing);
@@ -281,6 +295,7 @@ impl EffectExecutor {
                 send(thread.peers.as_ref(), outgoing);
             }
         }
+
         let changed =
             !effects.leadership.is_empty() || !effects.halts.is_empty() || !thread.settling.is_empty();
         *handed |= !(effects.leadership.is_empty() && effects.applies.is_empty() && effects.halts.is_empty());
@@ -290,9 +305,11 @@ impl EffectExecutor {
             );
             thread.apply.put(ApplyInput::Leads { group: change.group, here: change.here });
         }
+
         for task in effects.applies.drain(..) {
             thread.apply.put(ApplyInput::Apply(task));
         }
+
         for reply in effects.replies.drain(..) {
             let result = match reply.answer {
                 Answer::Failed(failure) => Reply::Failed(failure),
@@ -300,24 +317,30 @@ impl EffectExecutor {
             };
             thread.waiters.complete(reply.token, result);
         }
+
         for refusal in effects.refusals.drain(..) {
             thread.metrics.messages_refused.inc();
             tracing::debug!(from = %refusal.from, "{}", refusal.reason);
         }
+
         for halt in effects.halts.drain(..) {
             tracing::error!("{}", halt.reason);
             thread.apply.put(ApplyInput::Leads { group: halt.group, here: false });
         }
+
         for read in effects.log_reads.drain(..) {
             // An error means that the thread has ended. The read is no longer needed.
             thread.log_reader.send(read).unwrap_or_default();
         }
+
         for compaction in effects.compactions.drain(..) {
             thread.checkpointer.send(CheckpointerInput::Compact(compaction)).unwrap_or_default();
         }
+
         for group in effects.abandoned.drain(..) {
             thread.peers.abandon(group);
         }
+
         for fetch in effects.fetches.drain(..) {
             thread.peers.fetch(fetch);
         }

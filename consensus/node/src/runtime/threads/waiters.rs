@@ -147,7 +147,8 @@ impl State {
         let (&first, waiter) = self.waiting.range_mut(..=token).next_back()?;
         let place = waiter.replies.get_mut(narrow(token.0 - first.0)).filter(|place| place.is_none())?;
         *place = Some(reply);
-        (waiter.open, self.open) = (waiter.open - 1, self.open - 1);
+        waiter.open = waiter.open - 1;
+        self.open = self.open - 1;
         if waiter.open == 0 { self.waiting.remove(&first) } else { None }
     }
 
@@ -304,15 +305,18 @@ mod tests {
 
     #[test]
     fn a_waiter_wakes_once_with_its_answers_in_order_and_then_frees_its_reservation() {
-        let (waiters, reserved) = (Waiters::default(), Arc::new(()));
+        let waiters = Waiters::default();
+        let reserved = Arc::new(());
         let (first, mut replies) = waiters.enter(3, Some(Box::new(Arc::clone(&reserved))));
-        let (token, without_waiter) = (|place| Token(first.0 + place), waiters.token());
+        let token = |place| Token(first.0 + place);
+        let without_waiter = waiters.token();
         waiters.complete(token(2), Reply::Failed(ProposeError::Stopping));
         waiters.complete_outcomes(
             [token(0), token(2), without_waiter].map(|token| (token, Outcome::Noted)).into(),
         );
         assert!(replies.try_recv().is_err());
         assert_eq!((waiters.len(), Arc::strong_count(&reserved)), (1, 2));
+
         waiters.complete_outcomes(vec![(token(1), Outcome::LogsOpened)]);
         let expected = [
             Reply::Outcome(Outcome::Noted),
@@ -326,7 +330,8 @@ mod tests {
     #[test]
     fn a_waiter_that_leaves_names_the_tokens_without_an_answer() {
         let waiters = Waiters::default();
-        let ((first, _replies), _other) = (waiters.enter(3, None), waiters.enter(2, None));
+        let (first, _replies) = waiters.enter(3, None);
+        let _other = waiters.enter(2, None);
         waiters.complete(Token(first.0 + 1), Reply::Failed(ProposeError::Stopping));
         assert_eq!(
             waiters.replies_so_far(first).unwrap(),
@@ -349,6 +354,7 @@ mod tests {
             kept.extend(flood(&waiters, Duration::from_millis(100 * step), 2_000));
             assert!(locked(&waiters.state).waiting.len() <= 1_000, "at step {step}");
         }
+
         assert_eq!(locked(&waiters.state).waiting.len(), 1_000);
         let refused = waiters.admit(GROUP, Duration::from_millis(4_950)).unwrap_err();
         assert_eq!(refused, ProposeError::Busy { group: GROUP, retry_after_ms: 250 });

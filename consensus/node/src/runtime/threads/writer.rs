@@ -120,6 +120,7 @@ impl NodeThread for Writer {
         if self.fatal.has_ended() {
             return NextStep::Never;
         }
+
         let refused = self.refused.take();
         let is_retry = refused.is_some();
         if is_retry && self.ending.try_recv() == Err(TryRecvError::Disconnected) {
@@ -127,6 +128,7 @@ impl NodeThread for Writer {
             // answered, as after a kill.
             return NextStep::Never;
         }
+
         let waiting = refused.or_else(|| self.delayed.take());
         let Some(mut batch) = waiting.or_else(|| Batch::take_from(&self.inputs)) else {
             return NextStep::Never;
@@ -148,6 +150,7 @@ impl NodeThread for Writer {
             }
             batch.ahead.clear();
         }
+
         match self.with_reserve(|| self.raft_log.write(&batch.writes, batch.sync)) {
             Ok(()) => self.finish(batch, is_retry),
             Err(error @ RaftLogError::Full { .. }) => {
@@ -197,6 +200,7 @@ impl Writer {
             }
             Err(error) => return self.fail(&error.to_string()),
         }
+
         if self.fatal.has_ended() {
             // The sync of another thread has failed meanwhile, perhaps with the bytes of this batch.
             return NextStep::Never;
@@ -204,6 +208,7 @@ impl Writer {
         if let Some(number) = batch.number {
             self.raft.push_input(Input::Persisted { number });
         }
+
         // The caller may no longer wait.
         batch.noted.into_iter().for_each(|done| done.send(()).unwrap_or_default());
         NextStep::Now
@@ -278,7 +283,8 @@ mod tests {
     fn writer(disk: &SimDisk, raft_log: Arc<dyn RaftLog>) -> (Writer, ToWriter, Sender<Infallible>) {
         disk.storage().create_dir(Path::new("/data")).unwrap();
         let (votes, _) = Votes::open(disk.storage().as_ref(), Path::new("/data")).unwrap();
-        let ((to_writer, inputs), (end, ending)) = (ToWriter::new(), bounded(0));
+        let (to_writer, inputs) = ToWriter::new();
+        let (end, ending) = bounded(0);
         let writer = Writer {
             inputs,
             ending,
@@ -300,12 +306,15 @@ mod tests {
         let disk = SimDisk::new(1);
         let log = SimLog::open(disk.storage(), Path::new("/raft"), SimLogOptions::default()).unwrap();
         let (mut writer, to_writer, _end) = writer(&disk, Arc::new(log));
-        let (raft, metrics) = (Arc::clone(&writer.raft), Arc::clone(&writer.metrics));
+        let raft = Arc::clone(&writer.raft);
+        let metrics = Arc::clone(&writer.metrics);
+
         for number in 1..=64 {
             let persist =
                 Persist { number, writes: Vec::new(), votes: Vec::new(), sync: true, ahead: Vec::new() };
             to_writer.put(WriterInput::Persist(persist));
         }
+
         to_writer.wake();
         drop(to_writer);
         run(&mut writer);
@@ -327,6 +336,7 @@ mod tests {
             let persist = Persist { number, writes, votes: Vec::new(), sync: true, ahead: Vec::new() };
             to_writer.put(WriterInput::Persist(persist));
         }
+
         to_writer.wake();
         drop(to_writer);
         run(&mut writer);
@@ -338,7 +348,8 @@ mod tests {
     /// ended as if the disk had failed. Seed 778 found it.
     #[test]
     fn the_vote_of_a_new_group_waits_for_disk_space() {
-        let (disk, other_disk) = (SimDisk::new(1), SimDisk::new(2));
+        let disk = SimDisk::new(1);
+        let other_disk = SimDisk::new(2);
         let log = SimLog::open(other_disk.storage(), Path::new("/raft"), SimLogOptions::default()).unwrap();
         let (mut writer, to_writer, _end) = writer(&disk, Arc::new(log));
         let vote = Vote { group: GroupId(1), replica: ReplicaId(1), term: Term(2), vote: None };

@@ -27,6 +27,7 @@ fn left_alone(
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let identity = NewIdentity { cluster: ClusterId(1), node: NODE, incarnation: Incarnation(1) };
     Engine::format(&storage, &data, identity).unwrap();
+
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let raft_log = open_raft_log(&storage, &engine).unwrap();
     for (group, voters) in [(GroupId::META, &THREE[..]), (GROUP, voters)] {
@@ -34,12 +35,15 @@ fn left_alone(
         let named = GroupWrite { clear: true, replica: Some(ReplicaId(1)), ..GroupWrite::new(group) };
         raft_log.write(&[named], true).unwrap();
     }
+
     let mut meta = engine.load_checkpoint(GroupId::META).unwrap().unwrap().newest;
     let mut catalogue = Catalogue::decode(&meta.state).unwrap();
     change(&mut catalogue);
-    (meta.state, meta.applied.index) = (catalogue.encode().into(), RaftIndex(2));
+    meta.state = catalogue.encode().into();
+    meta.applied.index = RaftIndex(2);
     meta.last_durable = meta.applied;
     engine.write_checkpoint(&meta).unwrap();
+
     let state = HardState { term: 1, commit: 2, ..HardState::default() };
     let write = GroupWrite { hard_state: Some(state), ..GroupWrite::new(GroupId::META) };
     raft_log.write(&[write], true).unwrap();
@@ -79,11 +83,14 @@ fn entries_that_may_be_committed_are_kept() {
     let (_dir, data, storage) = left_alone(&THREE, |_| {});
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let raft_log = open_raft_log(&storage, &engine).unwrap();
-    let (name, uuid) = ("flights".to_owned(), ChannelUuid(9));
+    let name = "flights".to_owned();
+    let uuid = ChannelUuid(9);
     let channel = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
     let (context, bytes) = command::encode(Command::Meta(MetaCommand::create(vec![channel])));
     let mut created = raft::eraftpb::Entry { index: 3, term: 1, ..raft::eraftpb::Entry::default() };
-    (created.context, created.data) = (context.into(), bytes);
+
+    created.context = context.into();
+    created.data = bytes;
     let write = GroupWrite { entries: vec![created], ..GroupWrite::new(GroupId::META) };
     raft_log.write(&[write], true).unwrap();
     drop((raft_log, engine));
@@ -103,6 +110,7 @@ fn entries_that_may_be_committed_are_kept() {
         for node in [1, 2] {
             assert_eq!(catalogue.node_state(NodeId(node)), Some(NodeState::Removed));
         }
+
         assert_eq!(opened.intact.len(), 2);
         for known in &opened.intact {
             let members = &opened.state.checkpoints.get(&known.group).unwrap().members;
@@ -110,6 +118,7 @@ fn entries_that_may_be_committed_are_kept() {
             assert!(known.replica > ReplicaId(1_000_000), "no message of an old voter reaches it");
             assert!(known.term > Term(1_000) && known.last.index > RaftIndex(1 << 32));
         }
+
         drop(opened);
         let nothing = examine(&storage, &data, NOW, &BTreeSet::new(), &[], &[]).unwrap_err().to_string();
         assert!(nothing.starts_with("E1142"), "{nothing}");
@@ -131,6 +140,7 @@ fn a_run_that_failed_at_the_raft_log_can_be_repeated() {
         let old = GroupWrite { clear: true, replica: Some(ReplicaId(1)), ..GroupWrite::new(group) };
         raft_log.write(&[old], true).unwrap();
     }
+
     drop((raft_log, engine));
     assert_eq!(groups(&run()), groups(&first));
     assert_eq!(Opened::new(&storage, &data, NOW).unwrap().intact.len(), 2);
@@ -163,6 +173,7 @@ fn halted_replicas_count_as_lost_only_if_they_tell_what_they_have() {
         let left = examine(&storage, &data, NOW, &lost(&[]), &evidence.collect::<Vec<_>>(), &[]);
         left.map(|left| groups(&left)).map_err(|error| error.to_string().chars().take(5).collect::<String>())
     };
+
     assert_eq!(with([Condition::Lost, Condition::Lost]), Ok(vec![GROUP]));
     assert_eq!(with([Condition::Lost, Condition::Unknown]), Err("E1161".to_owned()));
     assert_eq!(with([Condition::Lost, Condition::Intact]), Err("E1142".to_owned()));
@@ -182,12 +193,16 @@ fn a_named_node_must_be_retired_if_it_has_a_majority_with_a_damaged_replica() {
     let write = GroupWrite { hard_state, ..GroupWrite::new(GROUP) };
     open_raft_log(&storage, &engine).unwrap().write(&[write], true).unwrap();
     drop(engine);
+
     let with = |condition| {
-        let (node, replica, last) = (NodeId(1), ReplicaId(2), tidelog_engine::replica::EntryId::default());
+        let node = NodeId(1);
+        let replica = ReplicaId(2);
+        let last = tidelog_engine::replica::EntryId::default();
         let other =
             ReplicaEvidence { node, group: GROUP, replica, last, committed: RaftIndex::ZERO, condition };
         examine(&storage, &data, NOW, &lost(&[2]), &[other], &[])
     };
+
     assert_eq!(groups(&with(Condition::Lost).unwrap()), [GROUP]);
     let refused = with(Condition::Damaged).unwrap_err().to_string();
     assert!(refused.starts_with("E1146"), "{refused}");
@@ -221,9 +236,11 @@ fn if_the_meta_group_continues_a_group_is_recovered_only_after_the_lost_director
     let (_dir, data, storage) = left_alone(&two, join);
     let would = examine(&storage, &data, NOW, &BTreeSet::new(), &[], &[]).unwrap();
     assert_eq!(groups(&would), [GROUP]);
+
     let judged = would.groups.first().unwrap().judge(&[]);
     assert!(judged.is_complete, "every entry needed both voters");
     accept(&storage, &data, NOW, &BTreeSet::new(), &[], &[]).unwrap();
+
     let opened = Opened::new(&storage, &data, NOW).unwrap();
     let checkpoints = &opened.state.checkpoints;
     let voters = |group| checkpoints.get(&group).unwrap().members.voters.clone();

@@ -33,6 +33,7 @@ fn after_recoveries(history: &[Command], next: &Command) -> [Outcome; 2] {
             machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
         };
         let mut machines = with_channel(&engine());
+
         if loses_checkpoints {
             apply(&mut machines, history.to_vec());
             checkpoint(&mut machines);
@@ -41,12 +42,14 @@ fn after_recoveries(history: &[Command], next: &Command) -> [Outcome; 2] {
             checkpoint(&mut machines);
             apply(&mut machines, history.to_vec());
         }
+
         drop(machines);
         accept_loss(&storage, &data, NOW).unwrap();
 
         let mut machines = Machines::open(engine(), &[GROUP]).unwrap();
         let EntryId { index, term } = machines.applied(GROUP).unwrap();
-        let (index, (context, data)) = (index.get() + 1, command::encode(next.clone()));
+        let index = index.get() + 1;
+        let (context, data) = command::encode(next.clone());
         let entry = Entry { index, term: term.get(), context: context.into(), data, ..Entry::default() };
         let entries = vec![Committed { index: RaftIndex(index), term, token: None, members: None, entry }];
         machines.apply(ApplyTask { group: GROUP, entries }).outcomes.pop().unwrap().1
@@ -73,7 +76,8 @@ fn only_the_same_records_are_a_retry_of_a_batch_in_a_frame() {
 /// producer with such an id counted as a duplicate.
 #[test]
 fn a_copied_batch_gets_no_producer() {
-    let (base, chain) = (Offset(0), Chain(0));
+    let base = Offset(0);
+    let chain = Chain(0);
     let copy =
         Command::Copy { log: LOG, append_time: NOW, base, chain, after: None, batch: batch(0, "paid") };
     for new in after_recoveries(&[copy], &append(BOB, 0, "paid")) {
@@ -115,6 +119,7 @@ fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames
         let batch = builder.build(None).unwrap().into_bytes();
         Command::AppendOnce { log: LOG, append_time: NOW, owner: BOB, key, batch }
     };
+
     let is_skipped = |repeated| {
         let (_dir, data, storage) = formatted(&[GROUP]);
         let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
@@ -123,8 +128,10 @@ fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames
         machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
         entries.extend(apply(&mut machines, vec![once(2), once(repeated), once(3)]));
         assert_eq!(machines.readers().reader(LOG).unwrap().end(), Offset(3));
+
         // This entry has no frame.
-        let (last, (context, bytes)) = (entries.last().unwrap().clone(), command::encode(once(4)));
+        let last = entries.last().unwrap().clone();
+        let (context, bytes) = command::encode(once(4));
         entries.push(Entry { index: last.index + 1, context: context.into(), data: bytes, ..last });
         commit(&storage, &engine, entries);
         drop((machines, engine));
@@ -132,6 +139,7 @@ fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames
 
         open(&storage, &data, NOW).unwrap().1.skipped.contains_key(&GROUP)
     };
+
     assert!(!is_skipped(2));
     // On the same thread, raft-engine 0.4.2 would return the entries of the first raft log from its cache.
     assert!(std::thread::scope(|scope| scope.spawn(|| is_skipped(1)).join().unwrap()));
@@ -149,17 +157,20 @@ fn conditional_appends_are_replayed_with_their_conflicts() {
         resumes: None,
         batch: batch(sequence, "paid"),
     };
+
     let (_dir, data, storage) = formatted(&[GROUP]);
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let mut machines = with_channel(&engine);
     let mut entries = apply(&mut machines, vec![append_if(0, 0)]);
     machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+
     let mut without_producer = append_if(0, 0);
     if let Command::AppendIf { batch, .. } = &mut without_producer {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         assert_eq!(builder.push(NOW, None, None, &[]), Ok(Pushed::Taken));
         *batch = builder.build(None).unwrap().into_bytes();
     }
+
     entries.extend(apply(&mut machines, vec![without_producer, append_if(1, 1)]));
     assert_eq!(machines.readers().reader(LOG).unwrap().end(), Offset(2));
     commit(&storage, &engine, entries);

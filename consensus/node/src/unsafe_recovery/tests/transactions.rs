@@ -31,6 +31,7 @@ pub(super) fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entr
         members: None,
         entry: entry.clone(),
     };
+
     let task = ApplyTask { group: GROUP, entries: entries.iter().map(committed).collect() };
     assert!(machines.apply(task).stopped.is_none());
     entries
@@ -39,7 +40,8 @@ pub(super) fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entr
 /// The machines of a node that has a channel with one empty log.
 pub(super) fn with_channel(engine: &Arc<Engine>) -> Machines {
     let mut catalogue = Catalogue::genesis(&[GROUP], &[NODE]);
-    let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+    let name = "orders".to_owned();
+    let uuid = ChannelUuid(1);
     catalogue.apply(MetaCommand::create(vec![NewChannel {
         name,
         uuid,
@@ -47,10 +49,13 @@ pub(super) fn with_channel(engine: &Arc<Engine>) -> Machines {
         replicas: None,
         segment_bytes: 1 << 20,
     }]));
+
     let applied = EntryId { index: RaftIndex(2), term: Term(1) };
-    let (state, genesis) = (catalogue.encode().into(), genesis_checkpoint(GroupId::META, &[NODE], &[GROUP]));
+    let state = catalogue.encode().into();
+    let genesis = genesis_checkpoint(GroupId::META, &[NODE], &[GROUP]);
     let meta = Checkpoint { applied, last_durable: applied, apply_version: APPLY_VERSION, state, ..genesis };
     engine.write_checkpoint(&meta).unwrap();
+
     let mut machines = Machines::open(Arc::clone(engine), &[GROUP]).unwrap();
     let open = Command::OpenLogs { logs: vec![OpenLog::first(LOG, 1 << 20)] };
     apply(&mut machines, vec![Command::RaiseApplyVersion { version: APPLY_VERSION }, open]);
@@ -96,6 +101,7 @@ fn outcomes_after_start(storage: &Arc<dyn Storage>, data: &Path) -> Vec<Option<T
     let mut machines = Machines::open(engine, &[GROUP]).unwrap();
     let reader = machines.readers().reader(LOG).unwrap();
     assert_eq!((reader.stable_end(), reader.end()), (Offset(2), Offset(7)));
+
     let next = ProducerStamp { id: ProducerId(1), epoch: 0, first_sequence: 2, count: 1 };
     let verdict = machines.readers().producers(LOG).unwrap().check(Some(Owner::NODES), &next);
     assert_eq!(
@@ -103,11 +109,13 @@ fn outcomes_after_start(storage: &Arc<dyn Storage>, data: &Path) -> Vec<Option<T
         SequenceCheck::Append,
         "the producer continues behind the batch that only a frame has"
     );
+
     let parts =
         machines.readers().transactions(GROUP).unwrap().read(|state| state.participant.parts().clone());
     let orphans =
         parts.into_values().map(|part| part.transaction).filter(|of| of.coordinator == GroupId::META);
     let abort = |transaction| finish(&Permit { transaction, ..permit(0, 0) }, Aborted);
+
     // A coordinator repeats its decision, which must not count for the next transaction of the producer.
     let repeated = finish(&permit(1, 10), Commit);
     apply(&mut machines, [repeated].into_iter().chain(orphans.map(abort)).collect());
@@ -143,11 +151,13 @@ fn without_checkpoints_the_entries_of_transactions_are_not_applied_again() {
 /// The first segment has a checkpoint, and the second one is gone, as after a trim. Then all checkpoint files are lost.
 fn lose_checkpoint_files(storage: &Arc<dyn Storage>, data: &Path) {
     let engine = Engine::open(Arc::clone(storage), data, Options::new(NOW)).unwrap();
-    let (mut machines, open) = (with_channel(&engine), permit(1, 10));
+    let mut machines = with_channel(&engine);
+    let open = permit(1, 10);
     let end_segment =
         |base| Command::Log { log: LOG, command: LogCommand::EndSegment { base: Offset(base) } };
     apply(&mut machines, vec![append(LOG, &open, 0), end_segment(0)]);
     machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+
     let later = vec![append(LOG, &open, 1), end_segment(1), append(LOG, &open, 2), finish(&open, Commit)];
     commit(storage, &engine, apply(&mut machines, later));
     storage.remove(&machines.readers().reader(LOG).unwrap().segment_path(Offset(1))).unwrap();

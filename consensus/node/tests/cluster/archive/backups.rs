@@ -14,7 +14,8 @@ const DAY: Duration = Duration::from_secs(86_400);
 impl Archived {
     /// Takes a whole backup. Returns the last entry that it has of the log's group.
     async fn complete_backup(&self, name: &str, keep_ms: Option<u64>) -> RaftIndex {
-        let (name, group) = (name.to_owned(), self.cluster.group_of(self.log));
+        let name = name.to_owned();
+        let group = self.cluster.group_of(self.log);
         let token = TOKEN + self.backups.fetch_add(1, Ordering::Relaxed);
         let step =
             BackupStep { name, token, channels: Vec::new(), reads_back: true, group, saved: Vec::new() };
@@ -72,6 +73,7 @@ async fn a_backup_keeps_its_segments_until_it_is_deleted_or_expires() {
     archived.cluster.clock.jump(Duration::from_millis(MOMENT_MS));
     archived.configure(archived.log, Setting::RetentionMs, 1).await;
     assert_eq!(archived.segments_without(2).await, [0, 1]);
+
     archived.cluster.has_event("backup `moment` has expired").await;
     let LogStarts { log, nodes, archive, .. } = archived.starts().await;
     assert_eq!((nodes.unwrap().offset, log.to_string().as_str()), (Offset(3), "retention: retention.ms"));
@@ -94,6 +96,7 @@ async fn a_damaged_manifest_keeps_everything_and_a_lost_one_what_the_checkpoints
     archived.cluster.ready().await;
     archived.trim(2).await;
     archived.cluster.has_event("backup `first` cannot be read").await;
+
     let error = || archived.report().drill.and_then(|drill| drill.error).unwrap_or_default();
     archived.cluster.until("the report names the backup", || error().contains("`first`")).await;
     // A pass deletes this one, and then whatever it takes for free.
@@ -125,8 +128,10 @@ async fn an_unfinished_backup_keeps_its_segments_for_a_week() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_waits_until_a_running_backup_has_uploaded_its_records() {
     let archived = Archived::start(|_| {}).await;
-    let (cluster, log) = (&archived.cluster, archived.log);
+    let cluster = &archived.cluster;
+    let log = archived.log;
     cluster.append(log, "job").await;
+
     let noted = cluster.node(0).note_for_backup(TOKEN, cluster.group_of(log)).await.unwrap();
     archived.configure(log, Setting::RetentionMs, 1).await;
     let is_decided = async {
@@ -136,6 +141,7 @@ async fn retention_waits_until_a_running_backup_has_uploaded_its_records() {
             cluster.something_changes().await;
         }
     };
+
     timeout(TIMEOUT, is_decided).await.expect("the record is too old");
     assert_eq!(archived.complete_backup("night", None).await, noted.index);
     cluster.until("retention continues", || archived.start_and_end(log).0 == Offset(1)).await;
@@ -146,8 +152,10 @@ async fn retention_waits_until_a_running_backup_has_uploaded_its_records() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_gives_up_its_cut_only_if_a_trim_has_removed_records_that_the_archive_lacks() {
     let archived = Archived::start(|_| {}).await;
-    let (node, group) = (archived.cluster.node(0), archived.cluster.group_of(archived.log));
+    let node = archived.cluster.node(0);
+    let group = archived.cluster.group_of(archived.log);
     archived.back_up_one_more("first", None).await;
+
     let noted = node.note_for_backup(TOKEN + 1, group).await.unwrap();
     archived.delete_backup("first").await;
     archived.trim(1).await;
@@ -164,10 +172,13 @@ async fn a_backup_gives_up_its_cut_only_if_a_trim_has_removed_records_that_the_a
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trim_waits_for_the_cut_of_a_backup() {
     let archived = Archived::start(|_| {}).await;
-    let (cluster, node, log) = (&archived.cluster, archived.cluster.node(0), archived.log);
+    let cluster = &archived.cluster;
+    let node = archived.cluster.node(0);
+    let log = archived.log;
     archived.back_up_one_more("first", None).await;
     archived.configure(log, Setting::LocalRetentionMs, 1).await;
     cluster.until("only the archive has the record", || node.reader(log).unwrap().start() == Offset(1)).await;
+
     let begun = cluster.clock.now();
     node.note_for_backup(TOKEN + 1, cluster.group_of(log)).await.unwrap();
     let waited = async {

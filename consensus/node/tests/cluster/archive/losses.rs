@@ -30,7 +30,8 @@ impl Archived {
 
     /// Reads all archived segments back. Returns the offset up to which they are whole, without a gap.
     async fn whole_until(&self, log: LogId) -> Offset {
-        let (archive, mut end) = (self.archive(), Offset(0));
+        let archive = self.archive();
+        let mut end = Offset(0);
         for segment in archive.all_segments(log).await.unwrap() {
             if segment.base == end && archive.verify(&segment, Check::Contents).await.is_ok() {
                 end = segment.end;
@@ -41,22 +42,25 @@ impl Archived {
 
     /// Archives a segment each with a key, its tombstone and another key. Then the node compacts the first two.
     async fn compact_a_key_away(&self) -> [ArchivedSegment; 3] {
-        let (cluster, log) = (&self.cluster, self.log);
+        let cluster = &self.cluster;
+        let log = self.log;
         self.configure(log, Setting::LocalRetentionBytes, -1).await;
         // The newest segment is never compacted.
         for (key, value) in [(b"key", Some(&b"secret"[..])), (b"key", None), (b"end", Some(b"newest"))] {
             let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
             assert_eq!(builder.push(TimestampMs(1), Some(key), value, &[]), Ok(Pushed::Taken));
-            let (batch, append_time) =
-                (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
+            let batch = builder.build(None).unwrap().bytes().clone();
+            let append_time = cluster.node(0).append_time();
             cluster
                 .propose(cluster.group_of(log), || Command::Append { log, append_time, batch: batch.clone() })
                 .await;
             self.back_up().await;
         }
+
         let segments = self.archive().all_segments(log).await.unwrap().try_into().unwrap();
         self.configure(log, Setting::DeleteRetentionMs, 0).await;
         self.configure(log, Setting::CleanupPolicy, COMPACT).await;
+
         let compacted = async {
             while cluster.node(0).reader(log).unwrap().compacted().tombstones < Offset(2) {
                 cluster.propose(cluster.group_of(log), || Command::Checkpoint).await;
@@ -116,6 +120,7 @@ async fn a_backup_names_records_that_only_the_archive_had_until_an_operator_acce
     archived.append(log).await;
     archived.back_up().await;
     archived.until_removed(Offset(10)).await;
+
     let first = archived.archive().all_segments(log).await.unwrap()[0];
     archived.damage(&format!("/pieces/{log}/{:020}-", 0)).await;
     let refused = archived.try_backup().await.unwrap_err();
@@ -139,10 +144,13 @@ async fn one_failing_channel_does_not_stop_the_archiving_of_others() {
     archived.append(archived.log).await;
     archived.cluster.until("its uploads fail", || archived.metrics().archive_failures.get() > 0).await;
 
-    let (name, uuid, segment_bytes) = ("clock".to_owned(), ChannelUuid(2), SEGMENT_BYTES.into());
+    let name = "clock".to_owned();
+    let uuid = ChannelUuid(2);
+    let segment_bytes = SEGMENT_BYTES.into();
     let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };
     let other = LogId { generation: archived.cluster.create(new).await, partition: Partition(0) };
     archived.append(other).await;
+
     let copied = async {
         while archived.whole_until(other).await < Offset(10) {
             archived.cluster.something_changes().await;
@@ -165,6 +173,7 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
     for segment in [with_key, with_tombstone] {
         assert_eq!(archive.manifest(&segment).await.unwrap().compacted_to, Offset(2));
     }
+
     // Regression: that also took the key out of the first backup, of which the store had lost nothing.
     let of_first_backup = archive.manifest_as_of(&with_key, Offset(1)).await.unwrap();
     assert!(archive.piece(&of_first_backup, 0).await.unwrap().windows(6).any(|bytes| bytes == b"secret"));
@@ -176,7 +185,8 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_read_leads_to_a_drill_of_the_segment_in_which_it_failed() {
     let archived = Archived::start(|_| {}).await;
-    let (node, log) = (archived.cluster.node(0), archived.log);
+    let node = archived.cluster.node(0);
+    let log = archived.log;
     let [_, with_tombstone, newest] = archived.compact_a_key_away().await;
     archived.archive().remove(&with_tombstone).await.unwrap();
     archived.back_up().await;
@@ -200,7 +210,8 @@ async fn the_report_shows_a_refused_checkpoint_until_the_store_takes_it() {
 
     // The verdict waits until a failure has lasted. So passes without an attempt must not end it.
     let since = || archived.report().failing.map(|(since, _)| since);
-    let (first, failures) = (since(), archived.metrics().archive_failures.get());
+    let first = since();
+    let failures = archived.metrics().archive_failures.get();
     archived.cluster.until("it fails again", || archived.metrics().archive_failures.get() > failures).await;
     assert!(first.is_some() && since() == first);
 

@@ -62,6 +62,7 @@ impl Cluster {
         let command = || Command::Append { log, append_time: TimestampMs(1), batch: batch.clone() };
         let group = self.until_some("the channel is known", || self.known_group(log)).await;
         let outcome = self.propose(group, command).await;
+
         if let Outcome::Appended { last_offset, .. } = &outcome {
             self.acknowledged.lock().unwrap().insert(log, last_offset.plus(1));
         }
@@ -92,6 +93,7 @@ impl Cluster {
                     something_changes_at(node).await;
                 }
             };
+
             let Ok(values) = timeout(TIMEOUT, served).await else {
                 panic!("node {number} does not serve all records below {end}: {}", self.seen())
             };
@@ -126,6 +128,7 @@ fn read_below(reader: &LogReader, end: Offset) -> Result<Vec<String>, ReadError>
         from = read.next;
         values.extend(read.batches.into_iter().flat_map(values_of));
     }
+
     values.truncate(usize::try_from(end.get().saturating_sub(start.get())).unwrap());
     Ok(values)
 }
@@ -172,6 +175,7 @@ pub(crate) async fn produce(
                     break;
                 }
             }
+
             if !answered {
                 // An election is running.
                 something_changes_at(&nodes[0]).await;

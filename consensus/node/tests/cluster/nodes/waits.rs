@@ -120,6 +120,7 @@ impl Cluster {
             nodes.sort_unstable();
             !members.is_joint() && members.learners.is_empty() && nodes == expected
         };
+
         let there = async {
             loop {
                 let leaders = self.leaders();
@@ -134,6 +135,7 @@ impl Cluster {
                 self.something_changes().await;
             }
         };
+
         match timeout(TIMEOUT, there).await {
             Ok(found) => found,
             Err(_) => panic!("nodes {voters:?} do not become the voters: {}", self.seen()),
@@ -195,6 +197,7 @@ impl Cluster {
                 );
                 seen += &format!("\n    {:?} {:?} {:?}", status.snapshot, status.peers, status.halted);
             }
+
             for (group, placement) in node.catalogue().groups() {
                 seen += &format!("\n  wanted {group}: {:?} {:?}", placement.replicas, placement.reported);
             }

@@ -46,7 +46,8 @@ impl CatchUp {
 
     /// Notes which followers need entries, and which.
     pub(super) fn update(&mut self, raft: &RaftNode) {
-        let (base, state) = (raft.raw.store().terms.base().index.get(), raft.state());
+        let base = raft.raw.store().terms.base().index.get();
+        let state = raft.state();
         let silence = raft.ticks.snapshot_retry.saturating_mul(SILENT_RETRIES);
         let before = std::mem::take(&mut self.followers);
         for (id, progress) in state.prs().iter().filter(|_| raft.is_leader()) {
@@ -59,6 +60,7 @@ impl CatchUp {
                 self.followers.insert(*id, index);
             }
         }
+
         if self.followers.is_empty() {
             self.bytes = 0;
         }
@@ -77,6 +79,7 @@ impl CatchUp {
         let covered = compact_to.get().min(raft.state().raft_log.applied);
         let bytes_max = raft.limits.catch_up_bytes_max.min(spare_bytes).saturating_sub(raft.others.catch_up);
         let mut to = covered;
+
         for (replica, index) in &self.followers {
             if self.bytes_between(*index, covered) <= bytes_max {
                 to = to.min(*index);
@@ -84,6 +87,7 @@ impl CatchUp {
                 tracing::info!(group = %raft.group, replica, bytes_max, "a follower is too far behind, and needs another snapshot");
             }
         }
+
         self.bytes = self.bytes_between(to, covered);
         let terms = &mut raft.raw.mut_store().terms;
         if to > terms.base().index.get() && terms.compact(RaftIndex(to)) {
@@ -94,7 +98,8 @@ impl CatchUp {
 
     fn note_size(&mut self, raft: &RaftNode) {
         let store = raft.raw.store();
-        let (base, last) = (store.terms.base().index.get(), store.terms.last().index.get());
+        let base = store.terms.base().index.get();
+        let last = store.terms.last().index.get();
         self.sizes.retain(|(index, _)| (base..last).contains(index));
         self.sizes.push_back((last, store.appended_bytes));
     }

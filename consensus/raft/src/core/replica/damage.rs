@@ -83,7 +83,8 @@ impl Damage {
             self.last = None;
         } else if log.last_index() == last.get() {
             // A compaction always keeps the last entry.
-            (write.clear, write.hard_state) = (true, Some(hard_state.clone()));
+            write.clear = true;
+            write.hard_state = Some(hard_state.clone());
             self.last = None;
         }
     }

@@ -49,6 +49,7 @@ impl Exports {
                 self.waiting.remove(&peer);
                 continue;
             }
+
             let ticks = self.waiting.entry(peer).or_default();
             *ticks = ticks.saturating_add(1);
             if *ticks >= raft.ticks.snapshot_retry {
@@ -66,6 +67,7 @@ impl Exports {
         metadata.index = exported.snapshot.index.get();
         metadata.term = exported.snapshot.term.get();
         metadata.set_conf_state(conf_state(&exported.members));
+
         let nodes = exported.members.replicas.iter().copied().collect();
         let data = SnapshotData { digest: exported.digest, manifest_bytes: exported.manifest_bytes, nodes };
         snapshot.data = data.encode();

@@ -23,6 +23,7 @@ pub(super) fn limit_followers(raft: &mut RaftNode, proposed: u64) {
     if !raft.is_leader() {
         return;
     }
+
     let limits = raft.limits;
     let full_messages = usize::try_from(limits.inflight_bytes_max / limits.message_bytes_max.max(1));
     let full_messages = full_messages.unwrap_or(usize::MAX).clamp(1, limits.inflight_max);
@@ -43,6 +44,7 @@ pub(super) fn step(raft: &mut RaftNode, message: Message) {
     let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeatResponse;
     let is_accepted = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
     let is_probing = progress.state == ProgressState::Probe;
+
     if is_heartbeat && progress.state == ProgressState::Replicate && progress.ins.full() {
         // With a free place, raft forgets no message in flight.
         let places = progress.ins.count().saturating_add(1);

@@ -94,6 +94,7 @@ impl Hibernation {
         if asks && !busy && agrees(raft, message) {
             return true;
         }
+
         // Responses belong to requests from before the hibernation. `answered` handles them.
         if !is_response(message.get_msg_type()) {
             self.wake();
@@ -140,6 +141,7 @@ pub(super) fn propose(raft: &mut RaftNode) -> Hibernation {
     let last = raft.raft_log.last_index();
     // A heartbeat of this tick could arrive after the proposal, and wake a follower that has agreed.
     raft.msgs.retain(|message| message.get_msg_type() != MessageType::MsgHeartbeat);
+
     for follower in &followers {
         let mut question = Message { from: raft.id, to: *follower, term: raft.term, ..Message::default() };
         question.set_msg_type(MessageType::MsgHeartbeat);
@@ -147,6 +149,7 @@ pub(super) fn propose(raft: &mut RaftNode) -> Hibernation {
         question.context = mark(last).into();
         raft.msgs.push(question);
     }
+
     if followers.is_empty() {
         Hibernation::Asleep
     } else {
@@ -163,14 +166,17 @@ pub(super) fn wake_voters_without_leader(raft: &mut RaftNode) {
     if raft.leader_id != 0 || !is_time || !is_member {
         return;
     }
+
     let voters: BTreeSet<u64> = raft.prs().conf().voters().ids().iter().collect();
     if voters.contains(&raft.id) {
         return;
     }
+
     for voter in voters {
         let mut question = Message { from: raft.id, to: voter, term: raft.term, ..Message::default() };
         question.set_msg_type(MessageType::MsgRequestPreVote);
-        (question.index, question.log_term) = (raft.raft_log.last_index(), raft.raft_log.last_term());
+        question.index = raft.raft_log.last_index();
+        question.log_term = raft.raft_log.last_term();
         raft.msgs.push(question);
     }
 }

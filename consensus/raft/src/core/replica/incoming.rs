@@ -67,7 +67,8 @@ impl Incoming {
             Self::Fetching { snapshot, digest, .. } => (*snapshot, *digest),
             Self::None | Self::Installing { .. } => (EntryId::default(), 0),
         };
-        let (index, term) = (snapshot.index, snapshot.term);
+        let index = snapshot.index;
+        let term = snapshot.term;
         check(staged == snapshot, GroupInvariant::InstallsStaged, index.get(), staged.index.get())?;
         *self = Self::Installing { snapshot };
         Ok(InstallMark { index, term, digest })
@@ -88,6 +89,7 @@ impl Incoming {
             Self::Installing { .. } => return,
             Self::None | Self::Fetching { .. } => {}
         }
+
         *self = Self::Fetching { snapshot: id, digest: data.digest, held: Box::new(message) };
         effects.fetches.push(FetchSnapshot {
             group,
@@ -110,6 +112,7 @@ impl Incoming {
         if *fetching != snapshot {
             return;
         }
+
         let held = match result {
             Staged::Ready => (**held).clone(),
             Staged::Failed => {
@@ -118,6 +121,7 @@ impl Incoming {
                 return;
             }
         };
+
         debug_assert!(held.get_msg_type() == MessageType::MsgSnapshot, "only snapshot messages are kept");
         // The log or the term may have advanced since. Then this snapshot is outdated, and the
         // current leader sends its own. The staged files are reused.

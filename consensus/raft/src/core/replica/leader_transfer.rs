@@ -44,6 +44,7 @@ impl LeaderTransfer {
         if target.is_some_and(|target| !keeps_up(target)) {
             return false;
         }
+
         raft.transfer(target);
         true
     }
@@ -63,6 +64,7 @@ impl RaftNode {
         if self.is_leader() {
             self.transfer(self.transfer_target(None));
         }
+
         let last = self.raw.raft.msgs.iter().rfind(|told| told.get_msg_type() == MessageType::MsgTimeoutNow);
         self.outgoing(last?.clone())
     }

@@ -42,11 +42,13 @@ impl Proposals {
         token: Token,
         entry: Entry,
     ) -> Result<(), ProposeError> {
-        let (group, limits) = (raft.group, &raft.limits);
+        let group = raft.group;
+        let limits = &raft.limits;
         let bytes = entry_bytes(&entry);
         if bytes > limits.entry_bytes_max {
             return Err(ProposeError::TooLarge { group });
         }
+
         let uncommitted = u64::try_from(raft.state().uncommitted_size()).unwrap_or(u64::MAX);
         let waiting = uncommitted.saturating_add(self.bytes);
         let tail = raft.raw.store().tail.bytes().saturating_add(self.bytes);
@@ -58,12 +60,14 @@ impl Proposals {
             // Another replica leads soon, and the proposal can go there.
             return Err(ProposeError::NoLeader { group });
         }
+
         if too_much
             || tail >= limits.left(limits.tail_bytes_max, raft.others.tail)
             || tokens >= limits.tokens_max
         {
             return Err(ProposeError::busy(group));
         }
+
         self.bytes += bytes;
         self.waiting.push((token, entry));
         Ok(())
@@ -78,10 +82,12 @@ impl Proposals {
         if raft.is_leader() && !raft.is_transferring() && raft.state().has_pending_conf() {
             return;
         }
+
         let mut queue = std::mem::take(&mut self.waiting);
         if let Some(change) = queue.iter().position(is_change) {
             self.waiting = queue.split_off(change + 1);
         }
+
         self.bytes = self.waiting.iter().map(|(_, entry)| entry_bytes(entry)).fold(0, u64::saturating_add);
         let mut queue = queue.into_iter().peekable();
         while queue.peek().is_some() {
@@ -111,6 +117,7 @@ fn propose(batch: Vec<(Token, Entry)>, raft: &mut RaftNode, tokens: &mut Tokens,
     message.set_msg_type(MessageType::MsgPropose);
     message.from = raft.id.get();
     message.set_entries(entries.into());
+
     // raft would replace the change by an empty entry while another may be pending.
     let possible = !(changes && raft.state().has_pending_conf());
     if raft.is_leader() && possible && raft.change(|raw| raw.step(message)).is_ok() {

@@ -88,6 +88,7 @@ impl RaftNode {
         let timeout = delays.timeout(&self.ticks, awaited, self.failed_campaigns());
         let counts = !self.timeouts.waits_for_disks(&self.raw.raft, durable_vote, delays, &self.ticks)
             && self.timeouts.counts_tick(timeout);
+
         if counts {
             self.change(|raw| raw.tick());
         } else if self.is_leader() {
@@ -239,6 +240,7 @@ impl RaftNode {
         if seeded!(ReportMembersEarly) {
             return self.is_leader();
         }
+
         let since = self.raw.store().members_since().get();
         let progress = self.raw.raft.prs();
         let keeps = |voter: &&u64| match progress.get(**voter) {
@@ -275,6 +277,7 @@ impl RaftNode {
         if entry.get_entry_type() == EntryType::EntryNormal {
             return Ok(None);
         }
+
         let group = self.group;
         let bad = |found: String| HaltReason::BadMembers { group, found };
         let Some((change, added)) = decode_entry(entry) else {
@@ -284,6 +287,7 @@ impl RaftNode {
             .change(|raw| raw.apply_conf_change(&change))
             .map_err(|error| bad(format!("entry {} cannot change the members: {error}", entry.index)))?;
         let mut nodes = self.membership.members.clone();
+
         nodes.extend(added);
         let members = members_of(&conf, &nodes);
         check_members(&members).map_err(|fault| bad(fault.to_string()))?;
@@ -303,6 +307,7 @@ impl RaftNode {
             if let Some(target) = target {
                 raw.raft.send_timeout_now(target);
             }
+
             let term = raw.raft.term;
             raw.raft.become_follower(term, 0);
         });

@@ -54,6 +54,7 @@ impl Reads {
         if self.waiting.is_empty() {
             return None;
         }
+
         let round = self.next;
         self.next = self.next.wrapping_add(1);
         self.rounds.insert(round, std::mem::take(&mut self.waiting));
@@ -102,6 +103,7 @@ mod tests {
         let mut now = Reads::new(ReplicaId(1), BootEpoch(5), 1, 8);
         now.ask(Token(2));
         now.ask(Token(3));
+
         let context = now.begin().unwrap();
         assert_eq!(now.begin(), None);
         assert_eq!(now.answered(&stale), []);

@@ -65,6 +65,7 @@ impl Replica {
         if !self.incoming.finish(snapshot) {
             return;
         }
+
         self.release(effects);
         let index = snapshot.index.get();
         self.raft.raw.advance_apply_to(index);
@@ -72,6 +73,7 @@ impl Replica {
         self.emitted = self.emitted.max(index);
         self.applying.clear();
         self.applying_bytes = 0;
+
         let unknown = ProposeError::MayHaveCommitted { group: self.raft.group };
         let unseen = self.tokens.drain_to(index);
         effects.replies.extend(unseen.into_iter().map(|token| Reply::failed(token, unknown)));
@@ -114,17 +116,21 @@ impl Replica {
         self.proposals.flush(&mut self.raft, &mut self.tokens, effects);
         self.begin_reads();
         self.broadcast_commit();
+
         let mut write = GroupWrite::new(self.raft.group);
         let mut vote = None;
         for _ in 0..READIES_MAX {
             if let Some(reason) = self.raft.raw.store().take_failure() {
                 return Err(reason);
             }
-            let (limits, others) = (&self.raft.limits, self.raft.others);
+
+            let limits = &self.raft.limits;
+            let others = self.raft.others;
             let full = self.applying_bytes >= limits.left(limits.applying_bytes_max, others.applying);
             if !self.raft.raw.has_ready() || (full && self.only_commits()) {
                 break;
             }
+
             let committed_max = if full { 0 } else { self.raft.limits.committed_bytes_per_ready_max };
             self.raft.raw.raft.set_max_committed_size_per_ready(committed_max);
             let ready = self.raft.raw.ready();
@@ -133,6 +139,7 @@ impl Replica {
             }
             self.take(ready, pending.number, &mut write, &mut vote, effects)?;
         }
+
         if !self.is_switching() {
             self.damage.drop_covered(&self.raft, &mut write, &self.seen_hard, effects);
         }
@@ -140,8 +147,10 @@ impl Replica {
             pending.ahead.extend(self.write_ahead(&write));
             pending.writes.push(write);
         }
+
         pending.votes.extend(vote);
-        let (group, term) = (self.raft.group, Term(self.raft.state().term));
+        let group = self.raft.group;
+        let term = Term(self.raft.state().term);
         effects.log_reads.append(&mut self.raft.raw.mut_store().backlog().ask(group, term));
         self.exports.request(&self.raft, effects);
         self.report_leader(effects);
@@ -157,18 +166,22 @@ impl Replica {
         {
             return None;
         }
+
         let mut bytes: BTreeMap<LogId, u64> = BTreeMap::new();
         for entry in write.entries.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal) {
             if let Some(log) = (self.routed_log)(&entry.context) {
                 *bytes.entry(log).or_default() += entry_bytes(entry);
             }
         }
+
         let logs: Vec<_> =
             bytes.into_iter().filter(|(_, bytes)| *bytes >= bytes_min).map(|(log, _)| log).collect();
-        let (applied, last) = (self.raft.state().raft_log.applied, write.entries.last()?.index);
+        let applied = self.raft.state().raft_log.applied;
+        let last = write.entries.last()?.index;
         if logs.is_empty() || last.saturating_sub(applied) > UNAPPLIED_MAX {
             return None;
         }
+
         let tail = &self.raft.raw.store().tail;
         let unapplied = tail.slice(applied.saturating_add(1), last.saturating_add(1), u64::MAX)?;
         Some(WriteAhead { group: self.raft.group, logs, unapplied })
@@ -205,7 +218,8 @@ impl Replica {
     /// message for each commit would double the number of messages under load.
     fn broadcast_commit(&mut self) {
         let log = &self.raft.state().raft_log;
-        let (committed, last) = (log.committed, log.last_index());
+        let committed = log.committed;
+        let last = log.last_index();
         if !self.raft.is_leader() {
             self.commit_sent = committed;
         } else if committed > self.commit_sent && committed == last {
@@ -250,14 +264,17 @@ impl Replica {
                     vote: voted,
                 });
             }
+
             self.seen_hard = hard.clone();
             self.unsaved = Some(hard.clone());
         }
+
         let install = !ready.snapshot().is_empty();
         if install {
             must_sync = true;
             self.begin_install(ready.snapshot(), write, effects)?;
         }
+
         let entries = ready.take_entries();
         if !entries.is_empty() {
             must_sync = true;
@@ -267,6 +284,7 @@ impl Replica {
             }
             write.entries.extend(entries);
         }
+
         // A removed replica may disappear once the others know of the removal. So the commit of a
         // membership change is synced: the old voters alone could not find it out again.
         let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
@@ -274,12 +292,14 @@ impl Replica {
         if must_sync && let Some(hard) = self.unsaved.take() {
             write.hard_state = Some(hard);
         }
+
         self.answer_reads(&mut ready, effects);
         self.hand_to_apply(&mut ready, effects)?;
         let at_once = ready.take_messages();
         let persisted = ready.take_persisted_messages();
         let ready_number = ready.number();
         self.raft.change(|raw| raw.advance_append_async(ready));
+
         let held = self.split_messages(at_once, persisted, effects);
         let vote = (self.raft.state().term, self.raft.state().vote);
         let behind = self.held.back().map(|last| last.persist);
@@ -327,6 +347,7 @@ impl Replica {
                 held.push(message);
             }
         }
+
         for message in persisted {
             if vote_is_durable && message.get_msg_type() == MessageType::MsgHeartbeatResponse {
                 effects.sends.extend(self.answer(message));
@@ -348,8 +369,10 @@ impl Replica {
     fn hand_to_apply(&mut self, ready: &mut Ready, effects: &mut Effects) -> Result<(), HaltReason> {
         let committed = ready.take_committed_entries();
         let Some(last) = committed.last().map(|entry| entry.index) else { return Ok(()) };
-        let (group, mut bytes) = (self.raft.group, 0u64);
+        let group = self.raft.group;
+        let mut bytes = 0u64;
         let mut entries: Vec<Committed> = Vec::with_capacity(committed.len());
+
         for entry in committed {
             bytes += entry_bytes(&entry);
             let decided = self.tokens.decide(entry.index, entry.term);
@@ -357,6 +380,7 @@ impl Replica {
             effects
                 .replies
                 .extend(superseded.map(|token| Reply::failed(token, ProposeError::Superseded { group })));
+
             let members = self.raft.apply_change(&entry).inspect_err(|_| {
                 // These entries are never applied, so this is the last chance to answer for them.
                 let open = entries.iter().filter_map(|entry| entry.token).chain(decided.committed);
@@ -364,6 +388,7 @@ impl Replica {
                     .replies
                     .extend(open.map(|token| Reply::failed(token, ProposeError::MayHaveCommitted { group })));
             })?;
+
             entries.push(Committed {
                 index: RaftIndex(entry.index),
                 term: Term(entry.term),
@@ -372,6 +397,7 @@ impl Replica {
                 entry,
             });
         }
+
         self.emitted = last;
         self.applying.push_back((last, bytes));
         self.applying_bytes += bytes;
@@ -390,6 +416,7 @@ impl Replica {
         let mark = self.incoming.install(id).map_err(|found| found.of(self.raft.group, id.index))?;
         let conf = metadata.get_conf_state().clone();
         self.raft.raw.mut_store().restart_at(id, conf.clone());
+
         // The message check has verified this data.
         let nodes = SnapshotData::decode(&snapshot.data).map(|data| data.nodes).unwrap_or_default();
         self.raft.membership.set_members(&members_of(&conf, &nodes));

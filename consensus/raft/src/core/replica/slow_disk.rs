@@ -49,8 +49,10 @@ impl DiskMonitor {
     /// Returns whether the leader must transfer leadership now. Call it once per tick. `oldest_write` is the tick of the
     /// oldest write that is not durable.
     pub(super) fn update(&mut self, raft: &RaftNode, oldest_write: Option<u64>) -> bool {
-        let (log, group) = (&raft.state().raft_log, raft.group.get());
+        let log = &raft.state().raft_log;
+        let group = raft.group.get();
         self.overtaken.retain(|commit| commit.index > log.persisted);
+
         let known = self.overtaken.back().map_or(log.persisted, |commit| commit.index);
         if log.committed > known && self.overtaken.len() < OVERTAKEN_MAX {
             self.overtaken.push_back(Overtaken { index: log.committed, at: raft.clock });
@@ -58,6 +60,7 @@ impl DiskMonitor {
         if self.stalled_last.take_if(|last| *last < log.persisted).is_some() {
             tracing::info!(group, delay_ticks = self.delay_ticks, "the leader's disk keeps up again");
         }
+
         let late_for = oldest_write.and_then(|since| self.late_for(raft, since));
         let delay_ticks = match (self.stalled_last, late_for) {
             (Some(_), _) => self.delay_ticks + u64::from(!self.overtaken.is_empty()),
@@ -69,6 +72,7 @@ impl DiskMonitor {
         if late_for.is_none() {
             return false;
         }
+
         self.stalled_last = Some(log.last_index());
         if delay_ticks < slow_disk || raft.clock < self.next_transfer_at {
             return false;
@@ -81,7 +85,8 @@ impl DiskMonitor {
     /// If the oldest write, which began at the tick `since`, is late: the ticks since the others have committed it.
     fn late_for(&self, raft: &RaftNode, since: u64) -> Option<u64> {
         let committed = self.overtaken.front()?.at.max(since);
-        let (others, alone) = (committed - since, raft.clock.saturating_sub(committed));
+        let others = committed - since;
+        let alone = raft.clock.saturating_sub(committed);
         let late_write = u64::from(raft.ticks.late_write);
         let usual = others.min(late_write * OTHERS_FACTOR_MAX);
         (alone >= late_write + usual * (SLOWER_FACTOR - 1)).then_some(alone)

@@ -108,6 +108,7 @@ impl Timeouts {
                 self.campaigns = self.campaigns.saturating_add(1);
             }
         }
+
         self.is_shortened &= raft.election_elapsed > 0;
         raft.set_randomized_election_timeout(self.current);
         if self.hurried > 0 && is_campaigning(raft) && raft.election_elapsed == 0 {
@@ -127,6 +128,7 @@ impl Timeouts {
         if message.get_msg_type() != MessageType::MsgRequestVoteResponse || message.term != raft.term {
             return;
         }
+
         let was_late = self.late_vote.is_some_and(|late| late.voter == message.from);
         if was_late || raft.state == StateRole::PreCandidate {
             // Before the first tick of a term, the wait is still that of the previous one.
@@ -162,12 +164,14 @@ impl Timeouts {
         if self.disk_wait.attempt != attempt {
             self.disk_wait = DiskWait { attempt, ..DiskWait::default() };
         }
+
         let for_slower_disks = Delays::wait_after_late_vote(ticks, self.late_vote(raft));
         let wait = &mut self.disk_wait;
         if raft.leader_id == 0 && (raft.term, raft.vote) != durable_vote {
             wait.for_own_vote = wait.for_own_vote.saturating_add(1);
             return true;
         }
+
         let for_equal_disks = match raft.lead_transferee {
             Some(_) => delays.write_wait(ticks),
             None => Delays::wait_for_write_of(ticks, wait.for_own_vote.saturating_sub(1)),

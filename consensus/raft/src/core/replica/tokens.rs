@@ -46,6 +46,7 @@ impl Tokens {
             if at > index {
                 break;
             }
+
             self.by_entry.remove(&(at, of));
             self.by_token.remove(&token);
             if (at, of) == (index, term) {

@@ -78,11 +78,13 @@ impl Backlog {
         if self.budget == 0 {
             return Vec::new();
         }
+
         let unasked = self.open.iter_mut().filter(|(_, question)| question.asked.is_none());
         unasked
             .map(|(low, question)| {
                 question.asked = Some(term);
-                let (low, high) = (RaftIndex(*low), RaftIndex(question.high));
+                let low = RaftIndex(*low);
+                let high = RaftIndex(question.high);
                 LogRead { group, term, low, high, bytes_max: question.bytes_max }
             })
             .collect()
@@ -98,6 +100,7 @@ impl Backlog {
         if self.open.get(&low)?.asked != Some(read.term) {
             return None;
         }
+
         let bytes = found.iter().flatten().map(entry_bytes).fold(0, u64::saturating_add);
         self.budget = self.budget.saturating_sub(bytes);
         self.found = Some((low, found));

@@ -61,9 +61,11 @@ impl Tail {
             self.entries.clear();
             self.first = head.index;
         }
+
         while let Some((_, start)) = self.entries.pop_back_if(|(entry, _)| entry.index >= head.index) {
             self.end = start;
         }
+
         debug_assert_eq!(self.next(), head.index, "the new entries leave no gap");
         for entry in entries {
             self.entries.push_back((entry.clone(), self.end));
@@ -78,6 +80,7 @@ impl Tail {
         if low >= self.next() {
             return None;
         }
+
         let count = usize::try_from(high.checked_sub(low)?).ok()?;
         let mut out = Vec::new();
         let mut bytes = 0u64;
@@ -140,7 +143,8 @@ mod tests {
 
     #[test]
     fn sizes_follow_replacement_and_eviction() {
-        let (mut tail, one) = (Tail::new(1), entry_bytes(&entries(1, 2, 1)[0]));
+        let mut tail = Tail::new(1);
+        let one = entry_bytes(&entries(1, 2, 1)[0]);
         tail.replace(&entries(1, 11, 1));
         tail.replace(&entries(7, 9, 2));
         tail.evict(2, 0);

@@ -39,6 +39,7 @@ impl Terms {
             }
             terms.runs.push(TermRun { first, term: run.term });
         }
+
         terms.runs.retain(|run| run.first <= last);
         terms.last = last.get().max(base.index.get());
         terms
@@ -65,6 +66,7 @@ impl Terms {
         if index < self.base.index.get() || index > self.last {
             return None;
         }
+
         let after = self.runs.partition_point(|run| run.first.get() <= index);
         self.runs.get(after.checked_sub(1)?).map(|run| run.term)
     }
@@ -93,6 +95,7 @@ impl Terms {
         {
             run.first = next;
         }
+
         self.runs.retain(|run| run.first.get() <= self.last);
         self.base = EntryId { index, term };
         true

@@ -41,6 +41,7 @@ impl Cluster {
             cluster.crash(node);
             cluster.start(node);
         }
+
         let leader = cluster.elect();
         let lagging = (leader + 1) % 3;
         cluster.crash(lagging);
@@ -48,6 +49,7 @@ impl Cluster {
             cluster.propose(leader, number, &"y".repeat(200));
             cluster.settle();
         }
+
         assert_eq!(cluster.acked.len(), 100);
         assert_eq!(cluster.status(leader).tail_bytes, 0, "all is durable and applied, nothing is kept");
         (cluster, leader, lagging)
@@ -81,6 +83,7 @@ fn a_lagging_follower_catches_up_while_the_load_exceeds_the_budget() {
             cluster.settle();
         }
     }
+
     let lag = cluster.acked.len() - cluster.texts(lagging).len();
     assert!(lag < 20, "{lag}");
 }
@@ -97,6 +100,7 @@ fn reading_entries_for_a_lagging_follower_blocks_nothing_else() {
         cluster.propose(leader, number, "meanwhile");
         cluster.settle();
     }
+
     assert_eq!(cluster.acked.len(), 150);
     assert_eq!(cluster.status(leader).role, Role::Leader);
     assert_eq!(cluster.texts(lagging).len(), 0);
@@ -126,7 +130,8 @@ fn asked() -> (Cluster, usize, LogRead, Vec<Entry>) {
 fn entries_compacted_during_a_read_are_sent_as_a_snapshot() {
     for in_time in [true, false] {
         let (mut cluster, leader, read, entries) = asked();
-        let (newest, compact_to) = (entry(60, 2), RaftIndex(50));
+        let newest = entry(60, 2);
+        let compact_to = RaftIndex(50);
         cluster
             .input(leader, Input::Checkpointed { group: GROUP, newest, compact_to, spare_bytes: u64::MAX });
         let found = if in_time { Ok(entries) } else { Err(compacted()) };
@@ -178,6 +183,7 @@ fn the_result_of_a_read_from_an_earlier_term_is_dropped() {
         cluster.tick_all();
         cluster.settle();
     }
+
     assert!(cluster.status(leader).term > read.term);
     cluster.input(leader, Input::LogRead { read, found: Err(compacted()) });
     assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);

@@ -18,6 +18,7 @@ impl Loaded {
         let mut cluster = Cluster::new(3, 7);
         cluster.limits.catch_up_bytes_max = catch_up_bytes_max;
         (0..3).for_each(|node| cluster.start(node));
+
         let leader = cluster.elect();
         let mut this = Self { cluster, leader, slow: (leader + 1) % 3, proposed: 0 };
         this.cluster.crash(this.slow);
@@ -98,6 +99,7 @@ fn the_kept_entries_have_a_limit_and_a_quicker_snapshot_then_succeeds() {
     });
     let most = kept.max().unwrap();
     assert!((45..=52).contains(&most), "{most}");
+
     loaded.install();
     assert!(!loaded.has_caught_up());
     loaded.cluster.auto_snapshots = true;

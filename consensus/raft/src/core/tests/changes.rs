@@ -51,6 +51,7 @@ fn step() -> impl Strategy<Value = Step> {
         40 => node().prop_map(Step::Persist),
         12 => node().prop_map(Step::Propose),
     ];
+
     let heavy = prop_oneof![
         2 => node().prop_map(Step::Crash),
         6 => node().prop_map(Step::Start),
@@ -60,6 +61,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => node().prop_map(Step::Checkpoint),
         1 => (node(), node()).prop_map(|(a, b)| Step::PeerDown(a, b)),
     ];
+
     let change = prop_oneof![
         3 => (node(), node()).prop_map(|(at, to)| Step::Add(at, to)),
         4 => (node(), node()).prop_map(|(at, which)| Step::Promote(at, which)),
@@ -109,6 +111,7 @@ fn place(cluster: &mut Cluster, to: usize, given: &mut Given) -> Option<ReplicaI
     if !free || cluster.machines[to].core.is_none() {
         return None;
     }
+
     let new = given.replica();
     cluster.replace(to, new);
     Some(new)
@@ -148,6 +151,7 @@ fn change(cluster: &mut Cluster, step: Step, given: &mut Given) -> Option<()> {
         | Step::Checkpoint(_)
         | Step::PeerDown(..) => return None,
     };
+
     let token = given.token();
     // Most changes go to the leader, if there is one. Other nodes only answer with its name.
     let at = cluster.leader().filter(|leader| seen(cluster, *leader).is_some() && at > 0).unwrap_or(at);
@@ -242,6 +246,7 @@ fn demand_progress(cluster: &mut Cluster, given: &mut Given) {
             }
         });
     }
+
     retry_until_done(cluster, given, |cluster, leader, token| cluster.propose(leader, token, "the end"));
     let leader = cluster.elect();
     let members = cluster.status(leader).members;
@@ -252,6 +257,7 @@ fn demand_progress(cluster: &mut Cluster, given: &mut Given) {
             })
         })
         .collect();
+
     assert_eq!(voting.len(), members.voters.len(), "every voter runs");
     cluster.run_until("every voter has the end, and the same members", |cluster| {
         voting.iter().all(|node| {
@@ -259,6 +265,7 @@ fn demand_progress(cluster: &mut Cluster, given: &mut Given) {
                 && cluster.status(*node).members == members
         })
     });
+
     for (token, (index, data)) in &cluster.acked {
         for node in &voting {
             let held = cluster.machines[*node].applied.get(index).map(|(_, data)| data);
@@ -306,6 +313,7 @@ fn a_replacement_completes_whichever_node_is_killed_at_any_step() {
             cluster.change(leader, given.token(), adds(ReplicaId(9), 3));
             cluster.run_until("caught up", |cluster| cluster.is_caught_up(leader, ReplicaId(9)));
             cluster.settle();
+
             let old = ReplicaId(u64::try_from((leader + 1) % 3).unwrap() + 1);
             cluster.change(leader, given.token(), replaces(old, ReplicaId(9)));
             for delivered in 0..60 {
@@ -321,6 +329,7 @@ fn a_replacement_completes_whichever_node_is_killed_at_any_step() {
                 }
                 cluster.deliver(0);
             }
+
             heal(&mut cluster);
             let goal = |members: &Members| members.voters.contains(&ReplicaId(9)) && !members.contains(old);
             for _ in 0..6 {
@@ -329,6 +338,7 @@ fn a_replacement_completes_whichever_node_is_killed_at_any_step() {
                 if goal(&members) {
                     break;
                 }
+
                 retry_until_done(&mut cluster, &mut given, |cluster, leader, token| {
                     let members = cluster.status(leader).members;
                     let next = match (members.is_joint(), members.voters.contains(&ReplicaId(9))) {
@@ -339,6 +349,7 @@ fn a_replacement_completes_whichever_node_is_killed_at_any_step() {
                     cluster.change(leader, token, next);
                 });
             }
+
             let leader = cluster.elect();
             let members = cluster.status(leader).members;
             assert!(goal(&members), "victim {victim}, step {step}: {members:?}");

@@ -63,6 +63,7 @@ impl Machine {
         let genesis = log.span.map(|_| ReplicaId(u64::try_from(node).unwrap() + 1));
         let replica = self.replica.or(log.replica).or(named).or(genesis)?;
         let vote = self.votes.get(&GROUP).copied();
+
         // A checkpoint that does not name this replica belongs to another one.
         if log.replica.is_some() && !log.had_data() && !self.checkpoint.members.contains(replica) {
             return Some(ReplicaStart { log, vote, ..ReplicaStart::blank(GROUP, replica) });
@@ -129,6 +130,7 @@ impl Cluster {
             applied: BTreeMap::new(),
             effects: Effects::default(),
         };
+
         let mut cluster = Self {
             machines: (0..nodes).map(machine).collect(),
             wire: VecDeque::new(),
@@ -145,6 +147,7 @@ impl Cluster {
             truth: BTreeMap::new(),
             seed,
         };
+
         for node in 0..cluster.machines.len() {
             cluster.start(node);
         }
@@ -158,11 +161,13 @@ impl Cluster {
         if let Some(mark) = log.install.filter(|_| self.auto_snapshots) {
             self.switch(node, mark, log.hard_state);
         }
+
         let machine = &mut self.machines[node];
         machine.boot += 1;
         machine.applied = machine.saved.clone();
         machine.members = machine.checkpoint.members.clone();
         machine.before_change = Members::default();
+
         let start = machine.found(node);
         let config = CoreConfig {
             boot: BootEpoch(machine.boot),
@@ -172,6 +177,7 @@ impl Cluster {
             seed: self.seed + machine.boot * 100,
             routed_log: |_| None,
         };
+
         let log: Arc<dyn RaftLog> = Arc::new(machine.log.clone());
         machine.core = Some(NodeCore::new(config, &log).unwrap());
         self.drive(node, |core, effects| core.collect(effects));
@@ -215,6 +221,7 @@ impl Cluster {
         for compaction in effects.compactions {
             self.machines[node].log.compact(compaction.group, compaction.first_kept).unwrap();
         }
+
         self.machines[node].persists.extend(effects.persists);
         let seen = &mut self.machines[node].effects;
         seen.leadership.extend(effects.leadership);
@@ -222,13 +229,16 @@ impl Cluster {
         seen.abandoned.extend(effects.abandoned);
         seen.installs.extend(effects.installs);
         seen.exports.extend(effects.exports);
+
         let last = effects.applies.last().and_then(|task| task.entries.last()).map(|entry| entry.index);
         for committed in effects.applies.into_iter().flat_map(|task| task.entries) {
             self.apply(node, &committed);
         }
+
         if let Some(index) = last {
             self.input(node, Input::Applied { group: GROUP, index });
         }
+
         while self.auto_persist && self.persist(node) {}
         if self.auto_snapshots {
             self.execute_snapshots(node);
@@ -243,7 +253,8 @@ impl Cluster {
             self.export(node, export);
         }
         for fetch in std::mem::take(&mut self.machines[node].effects.fetches) {
-            let (snapshot, result) = (fetch.snapshot, Staged::Ready);
+            let snapshot = fetch.snapshot;
+            let result = Staged::Ready;
             self.input(node, Input::SnapshotStaged { group: GROUP, snapshot, result });
         }
         // The mark is durable before the installation.
@@ -258,9 +269,11 @@ impl Cluster {
         let machine = &self.machines[node];
         let facts = machine.checkpoint.clone();
         assert!(facts.applied.index >= export.at_least, "the checkpoint includes the requested entry");
+
         let digest = facts.applied.index.get() << 16 | facts.applied.term.get();
         self.snapshots.insert(digest, (facts.clone(), machine.saved.clone()));
-        let (snapshot, members) = (facts.applied, facts.members);
+        let snapshot = facts.applied;
+        let members = facts.members;
         let offer = SnapshotMetadata { snapshot, digest, manifest_bytes: 1, members };
         self.input(node, Input::SnapshotExported { group: GROUP, offer });
     }
@@ -273,6 +286,7 @@ impl Cluster {
         let older = machine.checkpoint.applied.index;
         let newest = entry(*index, *term);
         machine.saved = machine.applied.clone();
+
         let members = machine.members.clone();
         machine.checkpoint = CheckpointFacts { applied: newest, last_durable: durable.max(newest), members };
         self.input(
@@ -287,10 +301,12 @@ impl Cluster {
         let value = (committed.term.get(), committed.entry.data.clone());
         let truth = self.truth.entry(index).or_insert_with(|| value.clone());
         assert_eq!(*truth, value, "entry {index} was committed twice, differently");
+
         let before = self.machines[node].applied.keys().last().copied();
         let first = self.machines[node].checkpoint.applied.index.get() + 1;
         assert_eq!(before.map_or(first, |last| last + 1), index, "entries are applied without gaps");
         self.machines[node].applied.insert(index, value.clone());
+
         let machine = &mut self.machines[node];
         let before = machine.members.clone();
         if let Some(members) = &committed.members {
@@ -318,6 +334,7 @@ impl Cluster {
                     || machine.checkpoint.applied.index.get() >= index
             })
         };
+
         let agrees = |voters: &Vec<ReplicaId>| {
             voters.is_empty() || voters.iter().filter(has).count() * 2 > voters.len()
         };
@@ -350,12 +367,14 @@ impl Cluster {
         machine.checkpoint.applied = applied;
         machine.checkpoint.last_durable = applied;
         machine.applied.clear();
+
         if let Some((facts, state)) = self.snapshots.get(&mark.digest) {
             machine.checkpoint.members = facts.members.clone();
             machine.members = facts.members.clone();
             machine.saved = state.clone();
             machine.applied = state.clone();
         }
+
         let write = GroupWrite { clear: true, hard_state: Some(hard_state), ..GroupWrite::new(GROUP) };
         machine.log.write(&[write], true).unwrap();
         applied
@@ -371,6 +390,7 @@ impl Cluster {
         if self.cut.contains(&(from, outgoing.to)) {
             return;
         }
+
         let to = usize::try_from(outgoing.to.get()).unwrap();
         let message = Box::new(outgoing.message);
         self.input(to, Input::Message { from, group: outgoing.group, message });
@@ -442,6 +462,7 @@ impl Cluster {
         machine.saved.clear();
         machine.effects = Effects::default();
         machine.persists.clear();
+
         if machine.core.is_some() {
             let start = machine.found(node).unwrap();
             assert!(start.is_blank());
@@ -473,7 +494,8 @@ impl Cluster {
     }
 
     pub(super) fn propose(&mut self, node: usize, token: u64, text: &str) {
-        let (token, entry) = (Token(token), proposal(text));
+        let token = Token(token);
+        let entry = proposal(text);
         self.input(node, Input::Propose { group: GROUP, token, entry });
     }
 

@@ -11,11 +11,13 @@ const INFLIGHT_BYTES: u64 = 8_000;
 /// Three nodes with small limits, their leader and a follower.
 fn cluster() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::new(3, 7);
-    (cluster.limits.message_bytes_max, cluster.limits.inflight_bytes_max) = (1_000, INFLIGHT_BYTES);
+    cluster.limits.message_bytes_max = 1_000;
+    cluster.limits.inflight_bytes_max = INFLIGHT_BYTES;
     for node in 0..3 {
         cluster.crash(node);
         cluster.start(node);
     }
+
     let leader = cluster.elect();
     cluster.settle();
     (cluster, leader, (leader + 1) % 3)
@@ -32,6 +34,7 @@ fn append_beside(cluster: &mut Cluster, leader: usize, slow: usize) {
             cluster.settle();
         }
     }
+
     cluster.auto_persist = true;
     assert_eq!(cluster.acked.len(), 200, "a slow follower delays no append");
 }
@@ -93,6 +96,7 @@ fn a_probe_on_a_slow_link_is_sent_once_and_repeated_only_if_it_was_lost() {
                 cluster.deliver(place);
             }
         }
+
         let with_entries = cluster.wire.iter().filter(|(_, sent)| !sent.message.entries.is_empty()).count();
         assert!(with_entries <= 1, "{with_entries} probes wait for the link");
 
@@ -111,6 +115,7 @@ fn the_limit_counts_bytes_and_not_messages() {
         for token in 0..60 {
             cluster.propose(leader, token, &"y".repeat(entry_bytes));
         }
+
         let sent = cluster.wire.iter().map(|(_, outgoing)| &outgoing.message);
         let appends = sent.filter(|message| message.get_msg_type() == MessageType::MsgAppend);
         assert_eq!(appends.count(), 2 * expected);

@@ -103,6 +103,7 @@ fn a_leader_that_loses_a_follower_wakes_and_stays_awake_until_it_is_back() {
         cluster.settle();
         assert!(!cluster.status(leader).hibernated);
     }
+
     cluster.start(lost);
     cluster.run_until("asleep again", asleep);
     assert_eq!(cluster.leader(), Some(leader), "nobody was deposed");
@@ -119,6 +120,7 @@ fn a_follower_that_misses_the_proposal_to_hibernate_is_asked_again() {
         |to: NodeId| move |(_, sent): &(NodeId, Outgoing)| sent.to == to && !sent.message.context.is_empty();
     cluster.propose(leader, 2, "awake");
     cluster.settle();
+
     let mut dropped = 0;
     for _ in 0..400 {
         cluster.tick_all();
@@ -131,6 +133,7 @@ fn a_follower_that_misses_the_proposal_to_hibernate_is_asked_again() {
             }
         }
     }
+
     assert_eq!(dropped, 3);
     assert!(asleep(&cluster));
     assert_eq!((cluster.leader(), cluster.status(leader).term), (Some(leader), term));
@@ -142,6 +145,7 @@ fn only_the_leader_can_propose_hibernation_and_only_for_the_same_log() {
     let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.propose(leader, 1, "a record");
     cluster.settle();
+
     let follower = (leader + 1) % 3;
     let status = cluster.status(follower);
     let last = status.last.get();
@@ -154,6 +158,7 @@ fn only_the_leader_can_propose_hibernation_and_only_for_the_same_log() {
         beat.context = [b"sleep1".as_slice(), &index.to_le_bytes()].concat().into();
         Input::Message { from: node(from), group: GROUP, message: Box::new(beat) }
     };
+
     cluster.input(follower, beat(leader, last - 1));
     cluster.input(follower, beat(leader, last + 1));
     assert!(!cluster.status(follower).hibernated);
@@ -169,14 +174,17 @@ fn a_removed_replica_wakes_nobody() {
     let (mut cluster, leader) = sleeping();
     let gone = (leader + 1) % 3;
     cluster.isolate(gone, true);
+
     let id = ReplicaId(u64::try_from(gone).unwrap() + 1);
     let change = MemberChange { remove: vec![id], ..MemberChange::default() };
     cluster.change(leader, 2, change);
+
     let others: Vec<_> = (0..3).filter(|node| *node != gone).collect();
     cluster
         .run_until("the others sleep", |cluster| others.iter().all(|node| cluster.status(*node).hibernated));
     cluster.isolate(gone, false);
     cluster.input(gone, Input::PeerDown { node: node(leader) });
+
     for _ in 0..200 {
         cluster.input(gone, Input::Tick);
         cluster.settle();
@@ -194,6 +202,7 @@ fn learners_sleep_too_and_a_change_of_members_wakes() {
     cluster.change(leader, 1, adds(ReplicaId(9), 3));
     cluster.run_until("all sleep", asleep);
     assert_eq!(cluster.status(3).role, Role::Learner);
+
     let change = MemberChange { promote: vec![ReplicaId(9)], ..MemberChange::default() };
     cluster.change(leader, 2, change);
     cluster.settle();
@@ -206,6 +215,7 @@ fn a_leader_with_a_slow_disk_transfers_leadership_once() {
     let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     cluster.auto_persist = false;
+
     let others: Vec<_> = (0..3).filter(|node| *node != leader).collect();
     cluster.propose(leader, 1, "slow here");
     let mut leaders = vec![leader];
@@ -223,6 +233,7 @@ fn a_leader_with_a_slow_disk_transfers_leadership_once() {
             leaders.push(now);
         }
     }
+
     assert_eq!(leaders.len(), 2, "{leaders:?}");
     let now = cluster.leader().unwrap();
     cluster.propose(now, 2, "fast there");
@@ -232,6 +243,7 @@ fn a_leader_with_a_slow_disk_transfers_leadership_once() {
             while cluster.persist(*other) {}
         }
     }
+
     assert!(cluster.acked.contains_key(&Token(2)) && !cluster.acked.contains_key(&Token(1)));
     cluster.auto_persist = true;
     while cluster.persist(leader) {}
@@ -247,12 +259,14 @@ fn an_idle_group_keeps_its_leader_if_messages_overtake_each_other() {
         cluster.run_for(delay);
         cluster.propose(leader, 1, "before");
         cluster.settle();
+
         let term = cluster.status(leader).term;
         for _ in 0..200 {
             cluster.tick_all();
             cluster.wire.make_contiguous().reverse();
             cluster.settle();
         }
+
         assert_eq!(cluster.status(leader).term, term);
         assert!(asleep(&cluster));
     }

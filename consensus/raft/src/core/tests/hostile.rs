@@ -108,10 +108,12 @@ fn kinds_that_only_a_node_itself_may_use_are_refused() {
 fn entries_with_gaps_falling_terms_or_membership_changes_are_refused() {
     let (mut cluster, leader, follower) = running();
     let status = cluster.status(follower);
-    let (last, term) = (status.last.get(), status.term.get());
+    let last = status.last.get();
+    let term = status.term.get();
     let entry = |index, term| Entry { index, term, ..Entry::default() };
     let mut conf = entry(last + 1, term);
     conf.set_entry_type(EntryType::EntryConfChange);
+
     let cases = [
         vec![entry(last + 2, term)],
         vec![entry(last, term)],
@@ -120,6 +122,7 @@ fn entries_with_gaps_falling_terms_or_membership_changes_are_refused() {
         vec![entry(last + 1, term + 1)],
         vec![conf],
     ];
+
     for entries in cases {
         let mut append = message(MessageType::MsgAppend, leader, follower, term);
         append.index = last;
@@ -160,16 +163,23 @@ fn another_entry_under_a_committed_index_halts_instead_of_stopping_the_process()
 fn a_proposal_committed_with_a_change_that_halts_the_replica_is_answered() {
     let (mut cluster, leader, other) = running();
     let before = cluster.status(leader);
-    let (last, term) = (before.last.get(), before.term.get());
+    let last = before.last.get();
+    let term = before.term.get();
     cluster.auto_persist = false;
     cluster.propose(leader, 700, "open");
+
     // It ends a joint configuration, but there is none.
     let mut change = MemberChange::default().entry();
-    (change.index, change.term) = (last + 2, term + 1);
+    change.index = last + 2;
+    change.term = term + 1;
+
     let mut append = message(MessageType::MsgAppend, other, leader, term + 1);
-    (append.index, append.log_term, append.commit) = (last + 1, term, last + 2);
+    append.index = last + 1;
+    append.log_term = term;
+    append.commit = last + 2;
     append.set_entries(vec![change].into());
     cluster.input(leader, Input::Message { from: node(other), group: GROUP, message: Box::new(append) });
+
     // Both entries become durable together, so raft returns them together.
     let first = cluster.machines[leader].persists.pop_front().unwrap();
     cluster.machines[leader].log.write(&first.writes, first.sync).unwrap();
@@ -188,14 +198,20 @@ fn an_entry_replaced_earlier_in_the_same_round_is_no_second_history() {
     let before = cluster.status(leader);
     cluster.isolate(leader, true);
     cluster.propose(leader, 100, "of the paused leader alone");
-    let (committed, term) = (before.committed.get(), before.term.get());
+
+    let committed = before.committed.get();
+    let term = before.term.get();
     assert_eq!(cluster.status(leader).last.get(), committed + 1);
+
     let append = |index, log_term, entries: Vec<Entry>| {
         let mut append = message(MessageType::MsgAppend, other, leader, term + 1);
-        (append.index, append.log_term, append.commit) = (index, log_term, committed + 1);
+        append.index = index;
+        append.log_term = log_term;
+        append.commit = committed + 1;
         append.set_entries(entries.into());
         Input::Message { from: node(other), group: GROUP, message: Box::new(append) }
     };
+
     let instead = Entry { index: committed + 1, term: term + 1, ..Entry::default() };
     let first = append(committed, term, vec![instead]);
     cluster.round(leader, vec![first, append(committed + 1, term + 1, Vec::new())]);
@@ -221,6 +237,7 @@ fn unrequested_votes_elect_no_leader() {
         }
         cluster.wire.clear();
     }
+
     assert_ne!(cluster.status(0).role, Role::Leader);
     assert!(
         cluster.refusals.iter().any(|refusal| matches!(refusal.reason, MessageRefusal::Unsolicited { .. }))
@@ -238,6 +255,7 @@ fn arbitrary_message() -> impl Strategy<Value = Message> {
         });
         entry
     });
+
     let follow = (number(), number(), 0u64..6).prop_map(|(index, term, count)| {
         (0..count)
             .map(|n| Entry { index: index.saturating_add(1 + n), term, ..Entry::default() })
@@ -247,6 +265,7 @@ fn arbitrary_message() -> impl Strategy<Value = Message> {
     let snapshot = (number(), number(), proptest::collection::vec(0u64..5, 0..4), any::<bool>());
     let head = (0..KINDS.len(), 0u64..5, 0u64..5, number(), number(), number(), number());
     let rest = (entries, snapshot, any::<bool>(), number(), 0usize..80, any::<bool>(), number());
+
     (head, rest).prop_map(|(head, rest)| {
         let (kind, from, to, term, log_term, index, commit) = head;
         let (entries, (sindex, sterm, voters, with_offer), reject, hint, context, with_snapshot, commit_term) = rest;
@@ -255,10 +274,12 @@ fn arbitrary_message() -> impl Strategy<Value = Message> {
         message.set_msg_type(KINDS[kind]);
         message.context = vec![3; context].into();
         message.set_entries(entries.into());
+
         if with_snapshot {
             let mut snapshot = Snapshot::default();
             snapshot.mut_metadata().index = sindex;
             snapshot.mut_metadata().term = sterm;
+
             let mut conf = ConfState::default();
             conf.set_voters(voters);
             snapshot.mut_metadata().set_conf_state(conf);
@@ -304,6 +325,7 @@ proptest! {
             }
             cluster.forget_truth();
         }
+
         let _status = (0..3).map(|node| cluster.status(node)).collect::<Vec<_>>();
     }
 }

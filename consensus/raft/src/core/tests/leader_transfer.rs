@@ -9,6 +9,7 @@ fn leadership_is_transferred_on_request() {
     let mut cluster = Cluster::new(3, 7);
     let old = cluster.elect();
     cluster.settle();
+
     let target = (old + 2) % 3;
     cluster.input(old, Input::TransferLeader { group: GROUP, to: Some(node(target)) });
     cluster.settle();
@@ -25,6 +26,7 @@ fn proposals_during_a_leadership_transfer_are_redirected() {
     let mut cluster = Cluster::new(3, 7);
     let old = cluster.elect();
     cluster.settle();
+
     let propose = |token| Input::Propose { group: GROUP, token: Token(token), entry: proposal("late") };
     let transfer = Input::TransferLeader { group: GROUP, to: None };
     cluster.round(old, vec![propose(1), transfer, propose(2)]);
@@ -32,6 +34,7 @@ fn proposals_during_a_leadership_transfer_are_redirected() {
         let expected = Answer::Failed(ProposeError::NoLeader { group: GROUP });
         assert_eq!(cluster.replies[&token], expected, "{token:?}");
     }
+
     cluster.settle();
     assert!(cluster.leader().is_some_and(|leader| leader != old));
 }
@@ -46,6 +49,7 @@ fn a_lagging_transfer_target_blocks_no_writes() {
     cluster.propose(leader, 1, "it lacks this");
     cluster.run_until("a tick later", |cluster| cluster.acked.contains_key(&Token(1)));
     cluster.tick_all();
+
     let transfer = Input::TransferLeader { group: GROUP, to: Some(node(lagging)) };
     cluster.input(leader, transfer);
     for token in 2..12 {
@@ -54,6 +58,7 @@ fn a_lagging_transfer_target_blocks_no_writes() {
         assert!(cluster.acked.contains_key(&Token(token)), "{:?}", cluster.replies);
         cluster.tick_all();
     }
+
     cluster.isolate(lagging, false);
     cluster.run_until("it leads", |cluster| cluster.leader() == Some(lagging));
     assert_eq!(cluster.texts(lagging).len(), 11);

@@ -57,18 +57,22 @@ impl RaftLog for MemLog {
             if write.clear {
                 *group = Group { replica: group.replica, ..Group::default() };
             }
+
             group.replica = write.replica.or(group.replica);
             if let Some(first) = write.entries.first() {
                 group.entries.split_off(&first.index);
                 let end = group.entries.keys().last().map_or(first.index, |last| last + 1);
                 assert_eq!(end, first.index, "a write leaves no gap");
             }
+
             for entry in &write.entries {
                 group.entries.insert(entry.index, entry.clone());
             }
+
             if let Some(hard_state) = &write.hard_state {
                 group.hard_state = hard_state.clone();
             }
+
             match write.install {
                 InstallChange::Keep => {}
                 InstallChange::Set(mark) => group.install = Some(mark),
@@ -84,11 +88,13 @@ impl RaftLog for MemLog {
         let mut terms: Vec<TermRun> = Vec::new();
         let damaged = group.damaged.filter(|index| group.entries.contains_key(index));
         let readable = || group.entries.values().filter(|entry| Some(entry.index) > damaged);
+
         for entry in readable() {
             if terms.last().is_none_or(|run| run.term.get() != entry.term) {
                 terms.push(TermRun { first: RaftIndex(entry.index), term: Term(entry.term) });
             }
         }
+
         let first = readable().next().map(|entry| entry.index);
         let last = readable().next_back().map(|entry| entry.index);
         let span =
@@ -122,12 +128,14 @@ impl RaftLog for MemLog {
                 break;
             }
             if held.is_some_and(|held| held.damaged == Some(entry.index)) {
-                let (place, expected) = (format!("entry {}", entry.index), "an entry".to_owned());
+                let place = format!("entry {}", entry.index);
+                let expected = "an entry".to_owned();
                 let found = "other bytes".to_owned();
                 return Err(RaftLogError::Damaged { path: "raft".into(), place, expected, found });
             }
             entries.push(entry.clone());
         }
+
         if entries.is_empty() {
             return Err(RaftLogError::Missing { group, asked: low, end: low });
         }

@@ -89,6 +89,7 @@ fn a_new_replica_is_filled_by_a_snapshot_as_a_learner_then_promoted_and_counts()
         (0..4).all(|node| cluster.status(node).members.voters.contains(&NEW))
     });
     assert_eq!(cluster.status(3).role, Role::Follower);
+
     // Four voters now: two are no quorum, three including the new one are.
     let others: Vec<_> = (0..3).filter(|node| *node != leader).collect();
     cluster.crash(others[0]);
@@ -96,6 +97,7 @@ fn a_new_replica_is_filled_by_a_snapshot_as_a_learner_then_promoted_and_counts()
     cluster.propose(leader, 102, "not enough");
     cluster.settle();
     assert!(!cluster.acked.contains_key(&Token(102)));
+
     cluster.start(others[0]);
     cluster.run_until("acknowledged", |cluster| {
         cluster.texts(3).last().is_some_and(|text| text == "not enough")
@@ -110,6 +112,7 @@ fn a_replaced_voter_leaves_in_the_change_that_promotes_its_successor_and_disturb
     cluster
         .run_until("joint everywhere", |cluster| (0..4).all(|node| cluster.status(node).members.is_joint()));
     assert!(cluster.acked.contains_key(&Token(101)));
+
     // It counts until the joint configuration ends.
     assert_eq!(cluster.status(gone).role, Role::Follower);
     cluster.change(leader, 102, MemberChange::default());
@@ -131,13 +134,16 @@ fn a_replica_that_learns_of_its_removal_does_not_campaign() {
     // It hears of the commit only with the entries that follow.
     cluster.change(leader, 101, removes(replica(gone)));
     cluster.settle();
+
     let role = cluster.status(gone).role;
     assert!(matches!(role, Role::Removed | Role::Follower), "{role:?}");
     cluster.checkpoint(gone);
+
     let heard = cluster.status(gone).role == Role::Removed;
     for _ in 0..200 {
         cluster.input(gone, Input::Tick);
     }
+
     let asks = cluster.wire.iter().filter(|(from, _)| *from == node(gone)).count();
     assert!(!heard || asks == 0, "one that was removed asks for {asks} votes");
 }
@@ -155,6 +161,7 @@ fn a_leader_that_removes_itself_transfers_leadership_at_once() {
     });
     assert!(ticks < 6, "{ticks} ticks: nobody waits for a timeout");
     assert_eq!(cluster.status(leader).role, Role::Removed);
+
     let now = cluster.leader().unwrap();
     cluster.propose(now, 102, "two are left");
     cluster.run_until("acknowledged", |cluster| cluster.acked.contains_key(&Token(102)));
@@ -167,6 +174,7 @@ fn a_voter_may_stay_as_a_learner_and_so_may_the_leader() {
     cluster.change(leader, 101, change);
     cluster.run_until("another leads", |cluster| cluster.leader().is_some_and(|now| now != leader));
     cluster.run_until("it learns", |cluster| cluster.status(leader).role == Role::Learner);
+
     let now = cluster.leader().unwrap();
     cluster.propose(now, 102, "for the learner too");
     cluster.run_until("it has it", |cluster| {
@@ -196,6 +204,7 @@ fn changes_that_cannot_be_made_now_are_refused_with_the_reason_and_proposals_go_
     cluster.run_until("both are done", |cluster| {
         cluster.acked.contains_key(&Token(204)) && cluster.acked.contains_key(&Token(206))
     });
+
     // A joint configuration that has not ended blocks changes too.
     let other = (leader + 2) % 3;
     let both = MemberChange { remove: vec![replica(follower), replica(other)], ..MemberChange::default() };
@@ -227,10 +236,12 @@ fn an_overwritten_membership_change_is_never_applied() {
     cluster.isolate(leader, true);
     cluster.change(leader, 500, adds(NEW, 3));
     cluster.run_until("another leads", |cluster| cluster.leader().is_some_and(|now| now != leader));
+
     let now = cluster.leader().unwrap();
     for number in 501..504 {
         cluster.propose(now, number, "instead");
     }
+
     cluster.settle();
     assert!(cluster.acked.contains_key(&Token(503)));
     cluster.isolate(leader, false);
@@ -243,12 +254,14 @@ fn an_overwritten_membership_change_is_never_applied() {
 #[test]
 fn a_snapshot_from_the_middle_of_a_change_brings_both_sets_of_voters() {
     let (mut cluster, leader) = with_learner();
-    let (gone, away) = ((leader + 1) % 3, (leader + 2) % 3);
+    let gone = (leader + 1) % 3;
+    let away = (leader + 2) % 3;
     cluster.crash(away);
     cluster.change(leader, 101, replaces(replica(gone), NEW));
     cluster.run_until("joint", |cluster| cluster.status(leader).members.is_joint());
     cluster.propose_all(leader, 600..640, "while it slept");
     cluster.settle();
+
     // Two checkpoints, so that the log drops the entries that the stopped node needs.
     cluster.checkpoint(leader);
     cluster.propose(leader, 640, "between checkpoints");
@@ -257,6 +270,7 @@ fn a_snapshot_from_the_middle_of_a_change_brings_both_sets_of_voters() {
     cluster.start(away);
     cluster.run_until("filled", |cluster| cluster.texts(away) == cluster.texts(leader));
     assert!(!cluster.snapshots.is_empty());
+
     let members = cluster.status(away).members;
     assert!(members.is_joint() && members == cluster.status(leader).members, "{members:?}");
     retry_change(&mut cluster, 641, &MemberChange::default());
@@ -271,10 +285,12 @@ fn a_restart_from_a_checkpoint_before_or_after_the_change_finds_the_same_members
         cluster.checkpoint(restarted);
         cluster.change(leader, 101, replaces(replica((leader + 2) % 3), NEW));
         cluster.run_until("known", |cluster| cluster.status(restarted).members.is_joint());
+
         let expected = cluster.status(restarted).members;
         if after {
             cluster.checkpoint(restarted);
         }
+
         cluster.crash(restarted);
         cluster.start(restarted);
         // The commit index of a change is synced, so the restarted node applies it again at once.
@@ -288,10 +304,12 @@ fn a_snapshot_is_sent_only_to_followers_among_its_members() {
     let (mut cluster, leader) = three_of_four();
     cluster.auto_snapshots = false;
     cluster.checkpoint(leader);
+
     let early = cluster.machines[leader].checkpoint.clone();
     cluster.replace(3, NEW);
     cluster.change(leader, 100, adds(NEW, 3));
     cluster.run_until("an export", |cluster| !cluster.machines[leader].effects.exports.is_empty());
+
     let asked = cluster.machines[leader].effects.exports[0];
     assert!(asked.at_least > early.applied.index, "{asked:?}");
     // A snapshot from before the change does not name the follower.
@@ -314,6 +332,7 @@ fn a_blank_replica_neither_votes_nor_campaigns() {
     for _ in 0..200 {
         cluster.input(0, Input::Tick);
     }
+
     assert!(!cluster.wire.iter().any(|(from, _)| *from == node(0)));
     for kind in [MessageType::MsgRequestPreVote, MessageType::MsgRequestVote, MessageType::MsgTimeoutNow] {
         let mut ask = raft::eraftpb::Message {
@@ -327,6 +346,7 @@ fn a_blank_replica_neither_votes_nor_campaigns() {
         ask.set_msg_type(kind);
         cluster.input(0, Input::Message { from: node(1), group: GROUP, message: Box::new(ask) });
     }
+
     assert_eq!(cluster.status(0).term, Term(0));
     assert!(cluster.machines[0].votes.values().all(|vote| vote.replica != ReplicaId(7)));
 }
@@ -351,6 +371,7 @@ fn messages_to_and_from_a_replaced_replica_are_refused() {
     cluster.replace(place, NEW);
     retry_change(&mut cluster, 101, &adds(NEW, place));
     cluster.run_until("caught up", |cluster| cluster.is_caught_up(cluster.leader().unwrap(), NEW));
+
     let leader = cluster.leader().unwrap();
     let before = cluster.status(leader).term;
     old.to = replica(leader).get();
@@ -362,10 +383,13 @@ fn messages_to_and_from_a_replaced_replica_are_refused() {
         cluster.refusals
     );
     assert_eq!(cluster.status(leader).term, before);
+
     let mut to_old = old;
-    (to_old.from, to_old.to) = (replica(leader).get(), replica(place).get());
+    to_old.from = replica(leader).get();
+    to_old.to = replica(place).get();
     cluster.input(place, Input::Message { from: node(leader), group: GROUP, message: Box::new(to_old) });
     assert!(matches!(cluster.refusals[1].reason, MessageRefusal::WrongRecipient { expected: NEW, .. }));
+
     // A lower replica id never replaces a higher one.
     cluster.input(place, Input::Start(Box::new(ReplicaStart::blank(GROUP, ReplicaId(8)))));
     assert_eq!(cluster.status(place).replica, NEW);
@@ -382,6 +406,7 @@ fn a_follower_that_lags_takes_entries_from_a_leader_that_it_does_not_know_yet() 
     retry_change(&mut cluster, 101, &promotes(NEW));
     cluster.input(leader, Input::TransferLeader { group: GROUP, to: Some(node(3)) });
     cluster.run_until("the new one leads", |cluster| cluster.leader() == Some(3));
+
     // The node returns with the entries from before the new leader became a member.
     cluster.start(lagging);
     cluster.run_until("caught up", |cluster| cluster.texts(lagging) == cluster.texts(3));
@@ -408,13 +433,16 @@ fn a_stopped_leader_answers_all_callers_and_transfers_leadership() {
 fn an_only_voter_does_not_lead_before_its_log_is_durable() {
     for hands_over in [false, true] {
         let (mut cluster, leader) = three_of_four();
-        let (target, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let target = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         retry_change(&mut cluster, 800, &removes(replica(other)));
+
         let leader_now = cluster.leader().unwrap();
         if leader_now != leader {
             cluster.input(leader_now, Input::TransferLeader { group: GROUP, to: Some(node(leader)) });
             cluster.run_until("as before", |cluster| cluster.leader() == Some(leader));
         }
+
         cluster.change(leader, 810, removes(replica(leader)));
         // Everything except the last entry is durable on the transfer target.
         cluster.propose(leader, 811, "not on its disk for long");
@@ -423,9 +451,11 @@ fn an_only_voter_does_not_lead_before_its_log_is_durable() {
             cluster.settle();
             cluster.persist(leader);
         }
+
         if !hands_over {
             cluster.wire.clear();
         }
+
         for _ in 0..100 {
             cluster.input(target, Input::Tick);
             cluster.settle();
@@ -444,13 +474,15 @@ fn an_only_voter_does_not_lead_before_its_log_is_durable() {
 fn after_a_majority_persisted_a_removal_the_leader_and_the_removed_replica_may_be_lost() {
     for seed in 0..40 {
         let (mut cluster, leader) = with_learner();
-        let (gone, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let gone = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         cluster.change(leader, 101, replaces(replica(gone), NEW));
         cluster.run_until("joint everywhere", |cluster| {
             (0..4).all(|node| cluster.status(node).members.is_joint())
         });
         cluster.auto_persist = false;
         cluster.change(leader, 102, MemberChange::default());
+
         let mut left_before = false;
         let mut draw: i64 = seed;
         for step in 0.. {
@@ -458,9 +490,11 @@ fn after_a_majority_persisted_a_removal_the_leader_and_the_removed_replica_may_b
             if !status.members.is_joint() && status.members_kept {
                 break;
             }
+
             left_before |= !status.members.is_joint();
             assert!(step < 10_000, "never: a majority keeps it");
             draw = (draw * 6_364_136_223 + 1_442_695) % 1_000_003;
+
             let any = usize::try_from(draw).unwrap();
             match any % 7 {
                 0 => cluster.tick_all(),
@@ -468,11 +502,13 @@ fn after_a_majority_persisted_a_removal_the_leader_and_the_removed_replica_may_b
                 _ => _ = cluster.persist(any % 4),
             }
         }
+
         assert!(left_before, "the leader has to wait for others");
         // Both are lost for good. The other two restart from their disks.
         for node in 0..4 {
             cluster.crash(node);
         }
+
         cluster.wire.clear();
         cluster.auto_persist = true;
         cluster.start(other);

@@ -26,6 +26,7 @@ fn only_entries_that_a_follower_lacks_stay_in_memory() {
             cluster.settle();
         }
     };
+
     write(&mut cluster, 0..50);
     cluster.tick_all();
     assert_eq!(held(&cluster), [0; 3]);
@@ -49,12 +50,14 @@ fn a_read_that_starts_on_disk_continues_in_memory() {
     let log = MemLog::default();
     let entries: Vec<Entry> = (1..=5).map(|index| Entry { index, term: 1, ..Entry::default() }).collect();
     log.write(&[GroupWrite { entries: entries.clone(), ..GroupWrite::new(GROUP) }], true).unwrap();
+
     let terms = Terms::new(EntryId::default());
     let mut store =
         ReplicaStore::new(GROUP, Arc::new(log), ConfState::default(), HardState::default(), terms);
     store.append(&entries).unwrap();
     store.tail.evict(3, 0);
     assert_eq!(store.tail.first(), 4);
+
     let read = |low, high| store.entries(low, high, None, GetEntriesContext::empty(false)).unwrap();
     assert_eq!(read(1, 6), entries);
     assert_eq!(read(2, 5), entries[1..4]);
@@ -78,6 +81,7 @@ fn new_entries_leave_no_gap() {
         let reason = store.append(&[entry(wrong)]).unwrap_err();
         assert!(reason.to_string().contains("E1271") && !reason.lost_state(), "{reason}");
     }
+
     store.append(&[entry(5), entry(6)]).unwrap();
     assert_eq!(store.last_index().unwrap(), 6);
 }

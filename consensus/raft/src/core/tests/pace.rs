@@ -28,6 +28,7 @@ impl Alone {
                 alone.core.step(Input::Applied { group: task.group, index }, &mut alone.effects);
             }
         }
+
         alone.effects = Effects::default();
         alone
     }
@@ -42,6 +43,7 @@ impl Alone {
             log: log.load(GroupId(group)).unwrap(),
             vote: None,
         };
+
         let config = CoreConfig {
             boot: BootEpoch(1),
             groups: (0..groups).map(start).collect(),
@@ -50,6 +52,7 @@ impl Alone {
             seed: 5,
             routed_log: |_| None,
         };
+
         let raft_log: Arc<dyn RaftLog> = Arc::new(log.clone());
         let core = NodeCore::new(config, &raft_log).unwrap();
         Self { core, log, effects: Effects::default() }
@@ -64,13 +67,16 @@ impl Alone {
 
     /// Another node leads, and sends the entry at `index`. Returns the reason if it is refused.
     fn append(&mut self, index: u64, bytes: usize, commit: u64) -> Option<MessageRefusal> {
-        let (before, term) = (index - 1, 2);
+        let before = index - 1;
+        let term = 2;
         let log_term = if before == 1 { 1 } else { term };
         let mut message =
             Message { from: 2, to: 1, term, index: before, log_term, commit, ..Message::default() };
         message.set_msg_type(MessageType::MsgAppend);
         message.entries.push(Entry { index, term, data: vec![7; bytes].into(), ..Entry::default() });
-        let (from, group) = (NodeId(1), GroupId(0));
+
+        let from = NodeId(1);
+        let group = GroupId(0);
         self.core.step(Input::Message { from, group, message: Box::new(message) }, &mut self.effects);
         self.persist();
         self.effects.refusals.pop().map(|refusal| refusal.reason)
@@ -93,6 +99,7 @@ fn all_groups_of_a_node_share_one_sync() {
     for group in 0..5 {
         alone.feed(group, group, "together");
     }
+
     alone.core.collect(&mut alone.effects);
     assert_eq!(alone.effects.persists.len(), 1);
     let groups: Vec<_> = alone.effects.persists[0].writes.iter().map(|write| write.group.get()).collect();
@@ -123,6 +130,7 @@ fn a_slow_apply_is_not_flooded() {
     for token in 0..200 {
         alone.feed(0, token, &text);
     }
+
     alone.core.collect(&mut alone.effects);
     alone.persist();
     let mut applied = Vec::new();
@@ -136,6 +144,7 @@ fn a_slow_apply_is_not_flooded() {
         let input = Input::Applied { group: GroupId(0), index: RaftIndex(last) };
         alone.core.step(input, &mut alone.effects);
     }
+
     assert_eq!(applied.len(), 200);
     assert!(applied.is_sorted_by(|one, next| one + 1 == *next) && rounds >= 12);
 }
@@ -176,11 +185,13 @@ fn followers_hear_of_a_commit_with_the_entries_that_follow_it() {
         said.filter(|said| said.get_msg_type() == MessageType::MsgAppend && said.entries.is_empty()).count()
     };
     cluster.propose(leader, 1, "first");
+
     let first = cluster.wire.len();
     cluster.propose(leader, 2, "second");
     // The followers take the first entry and respond. The leader gets the responses while the
     // second entry is on its way.
     (0..first).for_each(|_| cluster.deliver(0));
+
     let second = cluster.wire.len() - first;
     (0..first).for_each(|_| cluster.deliver(second));
     assert_eq!((cluster.acked.len(), commits_alone(&cluster)), (1, 0));
@@ -200,12 +211,14 @@ fn persists_reported_together_all_count() {
         alone.feed(0, token, "paid");
         alone.core.collect(&mut alone.effects);
     }
+
     let persists = std::mem::take(&mut alone.effects.persists);
     assert_eq!(persists.len(), 2);
     for persist in persists {
         alone.log.write(&persist.writes, persist.sync).unwrap();
         alone.core.feed(Input::Persisted { number: persist.number }, &mut alone.effects);
     }
+
     alone.core.collect(&mut alone.effects);
     assert_eq!(alone.entries().len(), 2);
 }
@@ -219,6 +232,7 @@ fn groups_share_the_memory_of_the_node_and_each_gets_one_message() {
         tail_bytes_max: 10_000,
         ..CoreLimits::default()
     };
+
     let mut alone = Alone::new(3, limits);
     let fill = |alone: &mut Alone, group| {
         let accepted = (0..20).take_while(|number| {

@@ -54,6 +54,7 @@ fn decided_by(name: &str, mut cluster: Cluster) {
         });
         return;
     }
+
     let verdict = match halted(cluster) {
         HaltReason::InstallUnfinished { .. } => StartAction::FinishInstall,
         HaltReason::DurableEntryMissing { .. } => StartAction::EntryMissing,
@@ -136,6 +137,7 @@ fn damaged_entries_in_the_checkpoint_are_dropped_even_at_the_end_of_the_log() {
         cluster.run_until("it applies its entries again", |cluster| cluster.texts(0).len() == 10);
         cluster.checkpoint(0);
         cluster.crash(0);
+
         let damaged = cluster.machines[0].log.last(GROUP) - before_last;
         cluster.machines[0].log.damage(GROUP, damaged);
         cluster.start(0);
@@ -168,7 +170,8 @@ fn a_replica_that_lost_its_checkpoint_does_not_run() {
     let without_entries = |cluster: &Cluster| {
         let log = &cluster.machines[0].log;
         let hard_state = HardState { term: 2, commit: 8, ..HardState::default() };
-        let (replica, hard_state) = (Some(ReplicaId(1)), Some(hard_state));
+        let replica = Some(ReplicaId(1));
+        let hard_state = Some(hard_state);
         let write = GroupWrite { clear: true, replica, hard_state, ..GroupWrite::new(GROUP) };
         log.write(&[write], true).unwrap();
     };
@@ -265,6 +268,7 @@ fn the_documentation_shows_the_same_rows() {
             format!("| {} | {:?} | {state} | {voted} | {:?} |", row.name, row.join, row.verdict)
         })
         .collect();
+
     let text = include_str!("../../../../../docs/design/recovery.md");
     let is_row =
         |line: &&str| ["| log_", "| state_", "| vote_", "| blank"].iter().any(|name| line.starts_with(name));

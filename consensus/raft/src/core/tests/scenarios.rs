@@ -16,6 +16,7 @@ fn three_nodes_elect_one_leader_and_agree_on_what_it_is_given() {
     for number in 0..20 {
         cluster.propose(leader, number, &format!("record {number}"));
     }
+
     cluster.run_until("all applied everywhere", |cluster| (0..3).all(|node| cluster.texts(node).len() == 20));
     assert_eq!(cluster.acked.len(), 20);
     assert_eq!(cluster.texts(0), cluster.texts(1));
@@ -57,12 +58,14 @@ fn the_leader_sends_before_its_own_disk_and_commits_with_the_disks_of_the_others
     cluster.auto_persist = false;
     cluster.propose(leader, 1, "early");
     assert!(!cluster.wire.is_empty(), "appends left although nothing is durable");
+
     for follower in others(&cluster, leader) {
         while !cluster.wire.is_empty() {
             cluster.deliver(0);
         }
         cluster.persist(follower);
     }
+
     cluster.settle();
     // Two of three disks have it. raft commits the entry, but applies only entries that this disk
     // has too.
@@ -83,6 +86,7 @@ fn a_repeated_append_is_not_acknowledged_before_the_first_copy_is_durable() {
     cluster.auto_persist = false;
     cluster.propose(leader, 1, "once");
     cluster.persist(leader);
+
     let at = NodeId(u64::try_from(follower).unwrap());
     let append = cluster
         .wire
@@ -90,10 +94,12 @@ fn a_repeated_append_is_not_acknowledged_before_the_first_copy_is_durable() {
         .find(|(_, out)| out.to == at && !out.message.entries.is_empty())
         .cloned()
         .unwrap();
+
     cluster.settle();
     for _ in 0..3 {
         cluster.deliver_to(append.0, append.1.clone());
     }
+
     cluster.settle();
     assert_eq!(cluster.machines[follower].persists.len(), 1, "repetitions write nothing");
     assert!(cluster.acked.is_empty(), "one disk is not a quorum");
@@ -148,6 +154,7 @@ fn entries_lost_with_the_leader_are_superseded_when_it_returns() {
     cluster.propose(old, 1, "never sent");
     cluster.propose(old, 2, "nor this");
     cluster.run_until("another leader", |cluster| cluster.leader().is_some_and(|leader| leader != old));
+
     let new = cluster.leader().unwrap();
     cluster.propose(new, 10, "instead");
     cluster.run_until("committed by the new one", |cluster| cluster.acked.contains_key(&Token(10)));
@@ -166,10 +173,12 @@ fn an_entry_that_outlives_its_leader_is_answered_to_its_proposer() {
     let old = cluster.elect();
     cluster.settle();
     cluster.propose(old, 1, "sent in time");
+
     // The appends arrive, but no response comes back: the old leader is isolated.
     for _ in 0..cluster.wire.len() {
         cluster.deliver(0);
     }
+
     cluster.isolate(old, true);
     cluster.settle();
     assert!(cluster.acked.is_empty());
@@ -214,14 +223,17 @@ fn limits_answer_busy_and_too_large_instead_of_queueing() {
         cluster.crash(node);
         cluster.start(node);
     }
+
     let leader = cluster.elect();
     for node in others(&cluster, leader) {
         cluster.isolate(node, true);
     }
+
     let text = "x".repeat(1_000);
     for token in 0..10 {
         cluster.propose(leader, token, &text);
     }
+
     let busy =
         cluster.replies.values().filter(|answer| **answer == Answer::Failed(ProposeError::busy(GROUP)));
     assert_eq!(busy.count(), 7, "three of a thousand bytes fit into four thousand");
@@ -234,6 +246,7 @@ fn read_index_is_answered_at_leader_and_follower_and_covers_what_was_acknowledge
     let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.propose(leader, 1, "before the read");
     cluster.settle();
+
     let written = cluster.acked[&Token(1)].0;
     let follower = others(&cluster, leader)[0];
     for (node, token) in [(leader, Token(2)), (follower, Token(3))] {
@@ -264,10 +277,12 @@ fn a_lost_connection_to_the_leader_speeds_up_the_election() {
         let old = cluster.elect();
         cluster.settle();
         cluster.crash(old);
+
         let gone = NodeId(u64::try_from(old).unwrap());
         for node in others(&cluster, old) {
             cluster.input(node, Input::PeerDown { node: gone });
         }
+
         let mut ticks = 0;
         while cluster.leader().is_none() {
             ticks += 1;
@@ -276,6 +291,7 @@ fn a_lost_connection_to_the_leader_speeds_up_the_election() {
         }
         ticks
     };
+
     let mut ticks: Vec<_> = (0..400).map(ticks_without_leader).collect();
     ticks.sort_unstable();
     assert!(ticks[200] <= 6, "half of the least election timeout, in most cases: {ticks:?}");
@@ -292,10 +308,12 @@ fn a_node_that_crashes_between_ready_and_disk_has_promised_nothing() {
     for node in 0..3 {
         cluster.crash(node);
     }
+
     cluster.auto_persist = true;
     for node in 0..3 {
         cluster.start(node);
     }
+
     assert!(cluster.halts.is_empty());
     let leader = cluster.elect();
     cluster.propose(leader, 2, "after");
@@ -308,12 +326,14 @@ fn acknowledged_entries_survive_a_crash_of_all_nodes() {
     for number in 0..50 {
         cluster.propose(leader, number, &format!("{number}"));
     }
+
     cluster.settle();
     assert_eq!(cluster.acked.len(), 50);
     for node in 0..3 {
         cluster.crash(node);
         cluster.start(node);
     }
+
     cluster.elect();
     cluster.run_until("all back", |cluster| (0..3).all(|node| cluster.texts(node).len() == 50));
 }
@@ -330,6 +350,7 @@ fn many_inputs_fed_before_one_collection_share_one_persist() {
             &mut effects,
         );
     }
+
     core.collect(&mut effects);
     assert_eq!(effects.persists.len(), 1);
     assert_eq!(effects.persists[0].writes[0].entries.len(), 100);
@@ -357,6 +378,7 @@ fn compaction_keeps_what_the_older_checkpoint_needs_and_forgets_the_rest() {
     let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.propose_all(leader, 0..30, "x");
     cluster.settle();
+
     let newest = entry(20, 2);
     cluster.input(
         leader,
@@ -364,6 +386,7 @@ fn compaction_keeps_what_the_older_checkpoint_needs_and_forgets_the_rest() {
     );
     assert_eq!(cluster.status(leader).first, RaftIndex(11));
     assert_eq!(cluster.machines[leader].log.term_at(GROUP, 10), None);
+
     cluster.input(
         leader,
         Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(10_000), spare_bytes: u64::MAX },
@@ -377,11 +400,13 @@ fn a_leader_that_halts_transfers_leadership_at_once() {
     let (mut cluster, leader) = Cluster::with_leader(3, 3);
     cluster.propose(leader, 1, "kept");
     cluster.settle();
+
     let reason =
         HaltReason::Outside { group: GROUP, remedy: Remedy::Restart, message: "the disk is gone".to_owned() };
     cluster.input(leader, Input::Halt { group: GROUP, reason });
     cluster.settle();
     assert_eq!(cluster.status(leader).role, Role::Halted);
+
     let next = cluster.leader().expect("somebody leads before any time went by");
     assert_ne!(next, leader);
     assert_eq!(cluster.texts(next), ["kept"]);
@@ -403,12 +428,14 @@ fn responding_followers_are_active_at_every_tick() {
         // A proposal keeps the group from hibernating.
         cluster.propose(leader, 1_000 + round, "kept awake");
     }
+
     let silent = (leader + 1) % 3;
     cluster.crash(silent);
     for _ in 0..=Ticks::default().election_max {
         cluster.tick_all();
         cluster.settle();
     }
+
     let status = cluster.status(leader);
     let is_active = |peer: &&PeerStatus| peer.active;
     assert_eq!(status.peers.iter().filter(is_active).count(), 2, "the silent one is not");

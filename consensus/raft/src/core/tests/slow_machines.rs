@@ -68,6 +68,7 @@ fn an_election_on_slow_disks_takes_a_few_writes() {
         let mut disks = Disks::of(&mut cluster, [write; 3]);
         let before = cluster.status(leader).term.get();
         kill(&mut cluster, leader);
+
         let ticks = disks.elect(&mut cluster).expect("no leader");
         let term = cluster.status(cluster.leader().unwrap()).term.get();
         let campaigns = usize::try_from(term - before).unwrap();
@@ -88,6 +89,7 @@ fn ticks_to_elect_with_slow_voters<const NODES: usize>(seed: u64, write: usize) 
     let slow: Vec<usize> = (1..=NODES / 2).map(|next| (leader + next) % NODES).collect();
     slow.iter().for_each(|at| cluster.isolate(*at, true));
     cluster.propose(leader, 1, "the slow voters lack this");
+
     let writes: [usize; NODES] = std::array::from_fn(|at| if slow.contains(&at) { write } else { 0 });
     let mut disks = Disks::of(&mut cluster, writes);
     kill(&mut cluster, leader);
@@ -138,6 +140,7 @@ fn candidate_after_late_vote() -> (Cluster, usize, usize) {
         while cluster.persist(candidate) {}
         cluster.run_for(1);
     }
+
     cluster.auto_persist = true;
     while cluster.persist(voter) {}
     cluster.cut.insert((node(candidate), node(voter)));
@@ -165,6 +168,7 @@ fn a_candidate_stops_waiting_for_a_late_voter_that_refuses_quickly_or_loses_its_
         } else {
             cluster.input(candidate, Input::PeerDown { node: node(voter) });
         }
+
         cluster.run_for(100);
         assert_eq!(cluster.leader(), Some(candidate), "refused: {is_refused}");
     }
@@ -177,6 +181,7 @@ fn candidates_back_off_while_their_votes_get_lost() {
     let survivor = (leader + 1) % 3;
     let before = cluster.status(survivor).term.get();
     kill(&mut cluster, leader);
+
     let mut longest = 0;
     for _ in 0..2_400 {
         cluster.tick_all();
@@ -187,6 +192,7 @@ fn candidates_back_off_while_their_votes_get_lost() {
         }
         longest = longest.max(election_ticks(&cluster, survivor));
     }
+
     let terms = cluster.status(survivor).term.get() - before;
     assert!(terms < 50, "{terms} terms");
     assert_eq!(longest, Ticks::default().campaign_max);
@@ -217,6 +223,7 @@ fn ticks_to_step_down(slow: usize) -> u32 {
     for follower in (1..=slow).map(|next| node((leader + next) % 3)) {
         cluster.round(leader, vec![Input::Delayed(Delay::RoundTrip { node: follower, ticks: 1_000 }); 2]);
     }
+
     cluster.isolate(leader, true);
     cluster.propose(leader, 1, "keeps it awake");
     let stepped_down = (0..1_000).find(|_| {
@@ -258,6 +265,7 @@ fn a_transfer_on_slow_disks_reaches_its_target() {
         }
         disks.tick(&mut cluster);
     }
+
     assert_eq!(cluster.leader(), Some(target));
     assert_eq!(cluster.status(target).term.get(), term.get() + 1);
 }
@@ -267,10 +275,12 @@ fn ticks_to_replace_slow_leader(loss: impl Fn(usize) -> Input) -> u32 {
     let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     cluster.crash(leader);
+
     let slow = Input::Delayed(Delay::RoundTrip { node: node(leader), ticks: 1_000 });
     for other in 0..3 {
         cluster.round(other, vec![slow.clone(), slow.clone(), loss(leader)]);
     }
+
     let replaced = (0..1_000).find(|_| {
         cluster.run_for(1);
         cluster.leader().is_some()

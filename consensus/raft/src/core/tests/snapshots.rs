@@ -14,6 +14,7 @@ fn left_behind() -> (Cluster, usize, usize) {
     cluster.propose_all(leader, 0..40, "while it slept");
     cluster.settle();
     assert_eq!(cluster.acked.len(), 40);
+
     let newest = EntryId {
         index: RaftIndex(30),
         term: Term(cluster.machines[leader].log.term_at(GROUP, 30).unwrap()),
@@ -58,6 +59,7 @@ fn a_follower_that_needs_compacted_entries_gets_a_snapshot() {
     // Nothing is acknowledged or applied before the installation is reported.
     cluster.run_for(100);
     assert_eq!(cluster.status(lagging).role, Role::Follower);
+
     let seen = cluster
         .status(leader)
         .peers
@@ -96,6 +98,7 @@ fn a_follower_that_restarts_before_the_installation_has_its_old_state() {
     let (mut cluster, leader, lagging) = left_behind();
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
+
     let fetch = cluster.machines[lagging].effects.fetches.remove(0);
     cluster.auto_persist = false;
     let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
@@ -147,15 +150,18 @@ fn no_term_rises_during_the_installation_of_a_snapshot() {
     let (mut cluster, leader, lagging) = left_behind();
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
+
     let fetch = cluster.machines[lagging].effects.fetches[0];
     let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
     cluster.input(lagging, staged);
+
     let before = cluster.status(lagging);
     cluster.input(leader, Input::TransferLeader { group: GROUP, to: None });
     cluster.run_for(200);
     assert!(cluster.leader().is_some_and(|new| new != leader), "with a new term");
     assert_eq!(cluster.status(lagging).term, before.term);
     assert!(cluster.machines[lagging].persists.is_empty());
+
     cluster.install(lagging);
     cluster.elect();
     cluster.crash(lagging);
@@ -180,12 +186,14 @@ fn a_follower_that_holds_a_newer_generation_than_the_snapshot_names_keeps_it() {
     let (mut cluster, leader, lagging) = left_behind();
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
+
     let fetch = cluster.machines[lagging].effects.fetches.remove(0);
     // The new leader has compacted nothing, so it sends entries.
     let new = another_leads(&mut cluster, leader, lagging);
     cluster.run_until("caught up by the log", |cluster| {
         cluster.status(lagging).applied == cluster.status(new).applied
     });
+
     let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
     let before = cluster.status(lagging).applied;
     cluster.input(lagging, staged);
@@ -208,10 +216,12 @@ fn a_newer_leaders_snapshot_replaces_the_older_one() {
     );
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
+
     let first = cluster.machines[lagging].effects.fetches.remove(0);
     let new = another_leads(&mut cluster, leader, lagging);
     offer_as(&mut cluster, new, 0xbeef);
     cluster.run_until("the newer offer", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
+
     let second = cluster.machines[lagging].effects.fetches.remove(0);
     assert_eq!((first.digest, second.digest), (0xfeed, 0xbeef));
     let staged = Input::SnapshotStaged { group: GROUP, snapshot: second.snapshot, result: Staged::Ready };

@@ -41,16 +41,19 @@ fn a_paused_leader_is_replaced_and_steps_down_when_it_goes_on() {
             ticks += 1;
             assert!(ticks < 200, "nobody took over");
         }
+
         let next = cluster.leader().unwrap();
         cluster.propose(next, 1, "meanwhile");
         pass(&mut cluster, &others, &mut kept);
         assert!(cluster.acked.contains_key(&Token(1)));
+
         // It resumes, and takes the messages of its clients first, then those of its peers.
         cluster.propose(paused, 2, "too late");
         cluster.input(paused, Input::ReadIndex { group: GROUP, token: Token(3) });
         for (from, outgoing) in kept {
             cluster.deliver_to(from, outgoing);
         }
+
         cluster.run_until("it follows", |cluster| cluster.status(paused).leader == Some(node(next)));
         cluster.run_until("all have the same", |cluster| (0..3).all(|at| cluster.texts(at) == ["meanwhile"]));
         assert_eq!(cluster.leader(), Some(next), "it disturbs nobody");
@@ -74,7 +77,9 @@ fn a_read_of_a_restarted_replica_is_not_confused_with_an_older_one() {
     cluster.settle();
     cluster.input(follower, Input::ReadIndex { group: GROUP, token: Token(3) });
     cluster.run_until("the read is answered", |cluster| cluster.replies.contains_key(&Token(3)));
-    let (acknowledged, answer) = (cluster.acked[&Token(2)].0, cluster.replies[&Token(3)]);
+
+    let acknowledged = cluster.acked[&Token(2)].0;
+    let answer = cluster.replies[&Token(3)];
     assert!(matches!(answer, Answer::ReadIndex(index) if index.get() >= acknowledged), "{answer:?}");
 }
 
@@ -97,6 +102,7 @@ fn a_slow_disk_on_a_follower_delays_no_acknowledgement() {
         while cluster.persist(leader) {}
         assert!(cluster.acked.contains_key(&Token(token)), "{token} waits for the disk of node {slow}");
     }
+
     assert_eq!(cluster.leader(), Some(leader));
     assert!(!cluster.machines[slow].persists.is_empty(), "it has none of them yet");
 }
@@ -120,6 +126,7 @@ fn any_one_way_partition_settles() {
                 }
                 terms.push((0..3).map(|at| cluster.status(at).term).max());
             }
+
             assert!(
                 cluster.acked.contains_key(&Token(token)),
                 "{from} to {to}, seed {seed}: the last is not"
@@ -150,6 +157,7 @@ fn an_isolated_node_that_returns_disrupts_nobody() {
         let (mut cluster, leader, [away, _]) = three(seed);
         cluster.isolate(away, true);
         cluster.run_for(500);
+
         let term = cluster.status(leader).term;
         cluster.isolate(away, false);
         for token in 0..100 {
@@ -158,6 +166,7 @@ fn an_isolated_node_that_returns_disrupts_nobody() {
             assert!(cluster.acked.contains_key(&Token(token)), "record {token}, seed {seed}");
             cluster.tick_all();
         }
+
         cluster.run_until("it has caught up", |cluster| cluster.texts(away).len() == 100);
         assert_eq!((cluster.leader(), cluster.status(leader).term), (Some(leader), term));
     }
@@ -184,6 +193,7 @@ fn leader_changes_with(
         if tick % interval == 0 {
             cluster.propose(leader, token, "record");
         }
+
         for (at, begun) in begun.iter_mut().enumerate() {
             cluster.settle();
             begun.resize(cluster.machines[at].persists.len(), tick);
@@ -192,6 +202,7 @@ fn leader_changes_with(
                 cluster.persist(at);
             }
         }
+
         cluster.settle();
         cluster.tick_all();
         if cluster.leader() != Some(leader) {

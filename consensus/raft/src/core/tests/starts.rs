@@ -41,6 +41,7 @@ fn a_damaged_entry_that_a_running_replica_has_not_applied_restarts_it() {
     let mut cluster = stopped();
     cluster.start(0);
     cluster.input(0, Input::Stop { group: GROUP });
+
     let machine = &mut cluster.machines[0];
     machine.applied.clear();
     let intact = machine.found(0).unwrap();

@@ -45,11 +45,15 @@ fn shorten(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
     let mut needed_bytes = NOTES_BYTES;
     let (mut older, rewritten) = files(storage, dir, Queue::Rewrite)?;
     let (passed_over, mut unread) = files(storage, dir, Queue::Append)?;
-    let (mut has_summary, mut is_newest, mut damaged) = (false, true, None);
+    let mut has_summary = false;
+    let mut is_newest = true;
+    let mut damaged = None;
+
     while let Some((number, path)) = unread.pop() {
         let bytes = read_whole(storage, &path, u64::try_from(TAIL_BYTES_MAX).unwrap_or(u64::MAX))?;
         let intact = intact_end(&bytes, number, mark, is_newest);
-        (has_summary, is_newest) = (has_summary || intact.has_summary, false);
+        has_summary = has_summary || intact.has_summary;
+        is_newest = false;
         if let Some(mut shorter) = intact.new_header {
             shorter.extend(bytes.get(intact.batches).unwrap_or_default());
             needed_bytes = needed_bytes.saturating_add(bytes.len()).saturating_add(shorter.len());
@@ -57,6 +61,7 @@ fn shorten(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
             break;
         }
     }
+
     if !has_summary {
         return Ok(Vec::new());
     }
@@ -64,14 +69,17 @@ fn shorten(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
     if usize::try_from(storage.free_bytes(dir)?).is_ok_and(|free| free < needed_bytes) {
         return Err(io::ErrorKind::StorageFull.into());
     }
+
     older.extend(rewritten);
     if damaged.is_some() {
         older.extend(passed_over.into_iter().chain(unread));
     }
+
     let mut pieces = Vec::new();
     for (_, path) in older {
         pieces.push(engine.quarantine(&path, why).map_err(io::Error::other)?.piece);
     }
+
     if let Some((path, shorter)) = damaged {
         pieces.push(engine.quarantine_copy(&path, why).map_err(io::Error::other)?.piece);
         replace_file(storage, &path, &shorter)?;

@@ -68,6 +68,7 @@ pub(super) fn free_reusable(
     let mut names: Vec<String> = storage.list(dir)?.into_iter().map(|entry| entry.name).collect();
     names.retain(|name| is_purged(name) || name.ends_with(".raftlog.reserved"));
     names.sort_unstable();
+
     for path in names.iter().map(|name| dir.join(name)) {
         let file = storage.open(&path, OpenMode::ReadWrite)?;
         storage.remove(&path)?;
@@ -87,6 +88,7 @@ pub(super) fn files(
     let numbered = names.filter_map(|name| Some((FileNumber::of(&name, queue)?, dir.join(name))));
     let mut files: Vec<Numbered> = numbered.collect();
     files.sort_unstable();
+
     let gap = files.windows(2).rposition(|pair| match pair {
         [(one, _), (next, _)] => !next.follows(*one),
         _ => false,

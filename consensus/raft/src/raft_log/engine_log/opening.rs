@@ -41,14 +41,17 @@ pub(super) fn open_engine<F: FileSystem + 'static>(
     policy: &Arc<dyn SyncPolicy>,
 ) -> Result<Opened<F>, RaftLogError> {
     let at = |action| move |source| disk_error(dir, action, source);
-    let (files, mut repeats) = (Arc::new(files), 0..REPEATS_MAX);
+    let files = Arc::new(files);
+    let mut repeats = 0..REPEATS_MAX;
     loop {
         let opening = Arc::new(Opening::of(storage.as_ref(), dir, mark).map_err(at("list the directory"))?);
-        let (storage, policy) = (Arc::clone(storage), Arc::clone(policy));
+        let storage = Arc::clone(storage);
+        let policy = Arc::clone(policy);
         let watched =
             WatchedFiles::new(Arc::clone(&files), Arc::clone(&storage), policy, Arc::clone(&opening))
                 .map_err(at("start a thread"))?;
-        let (config, tail) = (options.config(dir)?, Arc::clone(&watched.tail));
+        let config = options.config(dir)?;
+        let tail = Arc::clone(&watched.tail);
         let opened = catch_unwind(AssertUnwindSafe(|| {
             let engine = Engine::open_with_file_system(config, Arc::new(watched))?;
             if options.prefill_bytes > 0 && engine.is_empty() {
@@ -57,6 +60,7 @@ pub(super) fn open_engine<F: FileSystem + 'static>(
             }
             Ok(engine)
         }));
+
         let bad_block = opening.bad_blocks.any();
         let blame = |error| match (&error, &bad_block) {
             (RaftLogError::Damaged { .. }, Some(block)) => block.clone().into(),
@@ -69,12 +73,15 @@ pub(super) fn open_engine<F: FileSystem + 'static>(
             opening.is_done();
             return Ok(Opened { engine, tail, has_bad_block: bad_block.is_some() });
         };
+
         drop(opened);
         let Some((end, empty)) = lost.empty_batch.filter(|_| repeats.next().is_some()) else {
-            let (path, place) = (dir.to_path_buf(), "open the raft log".to_owned());
+            let path = dir.to_path_buf();
+            let place = "open the raft log".to_owned();
             let expected = "data that was synced".to_owned();
             return Err(blame(RaftLogError::Damaged { path, place, expected, found: lost.found }));
         };
+
         tracing::warn!("{}; only the entries of this batch are damaged", lost.found);
         // The next opening syncs the file.
         let file = storage.open(&lost.path, OpenMode::ReadWrite);

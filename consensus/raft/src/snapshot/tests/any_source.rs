@@ -47,11 +47,13 @@ fn if_the_leader_fails_during_a_transfer_another_node_continues_it() {
     let follower = Site::format(1);
     let mut fetcher = leader.fetcher(&follower);
     fetcher.ask_also(&[NodeId(2)]);
+
     for _ in 0..5 {
         let ask = fetcher.next_step().unwrap();
         assert!(matches!(ask, Next::Ask { from: NodeId(0), .. }), "the leader is asked first");
         leader.serve(&mut fetcher, &ask, 1_500).unwrap();
     }
+
     let (staged, asked) = fetch_from(&mut fetcher, &BTreeMap::from([(NodeId(2), &other)])).unwrap();
     assert_eq!(asked[..2], [NodeId(0), NodeId(2)], "one attempt with the failed leader, then the other node");
     assert!(asked[1..].iter().all(|node| *node == NodeId(2)), "{asked:?}");
@@ -64,11 +66,13 @@ fn a_segment_that_is_damaged_on_one_disk_is_fetched_from_another() {
     let leader = Leader::new();
     let path = leader.site.dir.join("logs/7/0/00000000000000000000.seg");
     leader.site.disk.flip_bit(&path, Position(3_000), 3).unwrap();
+
     let good = leader.peer(2, 60);
     let other = exports_of(&good);
     let follower = Site::format(1);
     let mut fetcher = leader.fetcher(&follower);
     fetcher.ask_also(&[NodeId(2)]);
+
     let nodes = BTreeMap::from([(NodeId(0), &leader.exports), (NodeId(2), &other)]);
     let (staged, asked) = fetch_from(&mut fetcher, &nodes).unwrap();
     assert!(asked.contains(&NodeId(2)));
@@ -82,11 +86,14 @@ fn a_segment_that_is_damaged_on_one_disk_is_fetched_from_another() {
 #[test]
 fn a_node_that_lags_behind_is_skipped() {
     let leader = Leader::new();
-    let (behind, ahead) = (leader.peer(2, 10), leader.peer(3, 60));
-    let (behind, ahead) = (exports_of(&behind), exports_of(&ahead));
+    let behind = leader.peer(2, 10);
+    let ahead = leader.peer(3, 60);
+    let behind = exports_of(&behind);
+    let ahead = exports_of(&ahead);
     let follower = Site::format(1);
     let mut fetcher = leader.fetcher(&follower);
     fetcher.ask_also(&[NodeId(2), NodeId(3)]);
+
     let ask = fetcher.next_step().unwrap();
     leader.serve(&mut fetcher, &ask, u64::MAX).unwrap();
     let nodes = BTreeMap::from([(NodeId(2), &behind), (NodeId(3), &ahead)]);
@@ -106,6 +113,7 @@ fn a_segment_that_each_node_has_damaged_elsewhere_is_put_together() {
     leader.site.disk.flip_bit(&path, Position(1_000), 3).unwrap();
     leader.site.disk.flip_bit(&path, Position(3_000), 3).unwrap();
     other.disk.flip_bit(&path, Position(2_000), 3).unwrap();
+
     let other = exports_of(&other);
     let follower = Site::format(1);
     let mut fetcher = leader.fetcher(&follower);
@@ -120,11 +128,13 @@ fn a_segment_that_each_node_has_damaged_elsewhere_is_put_together() {
 #[test]
 fn a_damaged_local_copy_does_not_replace_a_valid_part() {
     let leader = Leader::of(LogConfig { segment_bytes: 256 << 20, epoch_base: 0 });
-    let (follower, other) = (leader.peer(1, 59), leader.peer(2, 60));
+    let follower = leader.peer(1, 59);
+    let other = leader.peer(2, 60);
     let path = leader.site.dir.join("logs/7/0/00000000000000000000.seg");
     for (site, position) in [(&follower, 500), (&leader.site, 1_000), (&other, 2_000)] {
         site.disk.flip_bit(&path, Position(position), 3).unwrap();
     }
+
     let other = exports_of(&other);
     let mut fetcher = leader.fetcher(&follower);
     fetcher.ask_also(&[NodeId(2)]);
@@ -142,10 +152,12 @@ fn a_segment_that_is_damaged_everywhere_fails_the_fetch() {
     for site in [&leader.site, &other] {
         site.disk.flip_bit(&path, Position(500), 3).unwrap();
     }
+
     let other = exports_of(&other);
     let follower = Site::format(1);
     let mut fetcher = leader.fetcher(&follower);
     fetcher.ask_also(&[NodeId(2)]);
+
     let nodes = BTreeMap::from([(NodeId(0), &leader.exports), (NodeId(2), &other)]);
     let error = fetch_from(&mut fetcher, &nodes).unwrap_err();
     assert!(matches!(error, SnapshotError::Unverified { .. }), "{error}");
@@ -161,6 +173,7 @@ fn a_damaged_leader_sends_a_snapshot_to_the_follower_with_the_only_whole_copy() 
     let follower = leader.follower(50);
     let path = leader.site.dir.join("logs/7/0/00000000000000000000.seg");
     leader.site.disk.flip_bit(&path, Position(3_000), 3).unwrap();
+
     let mut checkpoint = leader.manifest.checkpoint().unwrap();
     checkpoint.logs[0].damage = vec![Offset(3)..Offset(6)];
     let storage = Arc::clone(&leader.site.storage);

@@ -18,6 +18,7 @@ fn format_1_manifest() -> Manifest {
         logs: Vec::new(),
         state: Bytes::new(),
     };
+
     let log = LogId { generation: Generation(7), partition: Partition(2) };
     let file = |base, end, sealed| SegmentFile {
         base: Offset(base),
@@ -28,6 +29,7 @@ fn format_1_manifest() -> Manifest {
         digest: None,
         sealed,
     };
+
     let files = vec![file(10, 20, true), file(20, 25, false)];
     Manifest {
         cluster: ClusterId(0xc1),

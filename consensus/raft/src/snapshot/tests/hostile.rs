@@ -32,11 +32,13 @@ fn a_footer_that_does_not_follow_from_the_frames_is_refused() {
     let footer = bytes.len() - 64;
     let index = u64::from_le_bytes(bytes[footer + 48..footer + 56].try_into().unwrap());
     bytes[footer + 32] ^= 1;
+
     let crc = crc32c::crc32c(&bytes[usize::try_from(index).unwrap()..footer + 60]);
     bytes[footer + 60..].copy_from_slice(&crc.to_le_bytes());
     let file = leader.site.storage.open(&path, OpenMode::ReadWrite).unwrap();
     file.write_at(Position(0), &[&bytes]).unwrap();
     drop(file);
+
     let error = leader.fetch(&Site::format(1)).unwrap_err();
     let SnapshotError::Unverified { base: Offset(0), found, .. } = error else { panic!("{error}") };
     assert!(found.contains("number of valid footers"), "{found}");
@@ -72,6 +74,7 @@ fn a_segment_with_a_damaged_range_is_not_reused() {
     let follower = leader.follower(40);
     let path = follower.dir.join("logs/7/0/00000000000000000000.seg");
     follower.disk.flip_bit(&path, Position(900), 1).unwrap();
+
     let mut fetcher = leader.fetcher(&follower);
     fetcher.distrust(vec![(log(0), Offset(2)..Offset(3))]);
     let staged = loop {
@@ -80,6 +83,7 @@ fn a_segment_with_a_damaged_range_is_not_reused() {
             ask @ Next::Ask { .. } => leader.serve(&mut fetcher, &ask, u64::MAX).unwrap(),
         }
     };
+
     assert!(!staged.reused.contains(&(log(0), Offset(0))));
     let whole = follower.dir.join("staging/1/7-0-00000000000000000000.seg");
     let theirs = leader.site.dir.join("logs/7/0/00000000000000000000.seg");
@@ -105,6 +109,7 @@ fn a_manifest_with_another_hash_or_group_is_refused() {
     let follower = Site::format(1);
     let mut fetcher = leader.fetcher(&follower);
     fetcher.next_step().unwrap();
+
     let mut bytes = leader.manifest.encode().to_vec();
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
@@ -118,6 +123,7 @@ fn a_manifest_with_another_hash_or_group_is_refused() {
     let mut metadata = leader.metadata;
     metadata.digest = digest(&bytes);
     metadata.manifest_bytes = u64::try_from(bytes.len()).unwrap();
+
     let storage = std::sync::Arc::clone(&follower.storage);
     let mut fetcher = Fetcher::new(storage, &follower.dir, super::site::CLUSTER, metadata).unwrap();
     fetcher.next_step().unwrap();
@@ -137,6 +143,7 @@ fn only_the_requested_segment_is_served() {
     let (_, first) = leader.manifest.files().next().unwrap();
     assert!(ask(SnapshotPart::Manifest).is_ok());
     assert!(ask(SnapshotPart::File { log: log(0), file: first }).is_ok());
+
     for changed in [
         SegmentFile { base: Offset(1), ..first },
         SegmentFile { length: first.length + 1, ..first },
@@ -146,6 +153,7 @@ fn only_the_requested_segment_is_served() {
     ] {
         assert!(ask(SnapshotPart::File { log: log(0), file: changed }).is_err(), "{changed:?}");
     }
+
     assert!(ask(SnapshotPart::File { log: other, file: first }).is_err());
     let stale = SnapshotRequest { group: GROUP, digest: 1, part: SnapshotPart::Manifest };
     assert!(leader.exports.open(NodeId(1), stale.encode()).is_err());
@@ -168,6 +176,7 @@ fn a_borrowed_description_counts_only_for_the_same_uncompacted_records() {
     let mut site = Site::format(0);
     site.create_logs(2);
     site.append(0, 60);
+
     let checkpoint = site.checkpoint(super::site::entry(61, 1), super::site::entry(61, 1));
     let build = |borrowed: &[_]| {
         build_manifest(&*site.storage, &site.dir, super::site::CLUSTER, &checkpoint, borrowed).ok()
@@ -195,6 +204,7 @@ fn unknown_names_in_staging_are_removed() {
     for name in ["9-9-00000000000000000000.seg", "strange", "7-0-x.part"] {
         follower.storage.open(&dir.join(name), OpenMode::CreateNew).unwrap();
     }
+
     leader.fetch(&follower).unwrap();
     let left = follower.storage.list(&dir).unwrap();
     assert!(left.iter().all(|entry| entry.name.starts_with("7-") || entry.name == "manifest"), "{left:?}");

@@ -71,6 +71,7 @@ fn restart(site: &mut Site) -> bool {
         let checkpoint = install(&site.engine(), &log, &switch).unwrap();
         site.open_logs(&checkpoint);
     }
+
     let held = log.load(GROUP).unwrap();
     assert_eq!(held.install, None);
     let applied = site.engine().load_checkpoint(GROUP).unwrap().unwrap().newest.applied;
@@ -97,8 +98,8 @@ pub(super) fn assert_same_as(site: &Site, leader: &Leader) {
     for (log, file) in leader.manifest.files() {
         let path = format!("logs/{}/{}/{:020}.seg", log.generation, log.partition, file.base.get());
         let length = usize::try_from(file.length).unwrap();
-        let (ours, theirs) =
-            (site.bytes(&site.dir.join(&path)), leader.site.bytes(&leader.site.dir.join(&path)));
+        let ours = site.bytes(&site.dir.join(&path));
+        let theirs = leader.site.bytes(&leader.site.dir.join(&path));
         assert_eq!(ours[..length], theirs[..length], "{path}");
     }
 }
@@ -146,11 +147,13 @@ fn newer_checkpoints_of_an_earlier_replica_are_removed() {
     site.checkpoint(entry(76, 3), entry(76, 3));
     leader.fetch(&site).unwrap();
     install_snapshot(&mut site, &leader).unwrap();
+
     let loaded = site.engine().load_checkpoint(GROUP).unwrap().unwrap();
     assert_eq!((loaded.newest.applied, loaded.older), (entry(61, 3), None));
     assert_same_as(&site, &leader);
     site.append(60, 80);
     assert_eq!(site.writers[0].state(), leader.site.writers[0].state());
+
     site.close();
     site.disk.crash(Crash::LoseUnsynced);
     site.open();
@@ -168,9 +171,11 @@ fn crashed_at(before: &SimDisk, leader: &Leader, change: u64, crash: Crash) -> (
         writers: Vec::new(),
         config: CONFIG,
     };
+
     site.open();
     let log = raft_log(&site);
     site.disk.stop_at(site.disk.changes() + change);
+
     let done = install_with(&mut site, leader, &log).is_ok() && !site.disk.is_stopped();
     drop(log);
     site.close();
@@ -187,11 +192,13 @@ fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
     let mut site = staged(&leader);
     site.close();
     site.disk.crash(Crash::LoseUnsynced);
+
     let crashes = [Crash::ProcessOnly, Crash::LoseUnsynced]
         .into_iter()
         .chain((0..sized(2, 12)).map(|seed| Crash::PowerCut { seed }));
     for crash in crashes {
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for change in 0.. {
             let (mut site, done) = crashed_at(&site.disk, &leader, change, crash);
             if restart(&mut site) {
@@ -224,6 +231,7 @@ fn a_crash_while_finishing_an_installation_is_recovered_too() {
             let Some(mark) = log.load(GROUP).unwrap().install else { continue };
             site.writers.clear();
             site.disk.stop_at(site.disk.changes() + second);
+
             let switch = InstallSnapshot { group: GROUP, mark, hard_state: hard_state(&leader) };
             drop(install(&site.engine(), &log, &switch));
             drop(log);

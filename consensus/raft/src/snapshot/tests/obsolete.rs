@@ -39,7 +39,8 @@ fn records_behind_the_checkpoints_never_become_obsolete() {
 
         restart(&mut site);
 
-        let (ours, theirs) = (site.writers[0].reader(), leader.site.writers[0].reader());
+        let ours = site.writers[0].reader();
+        let theirs = leader.site.writers[0].reader();
         for offset in (120..240).map(Offset) {
             assert_eq!(ours.read(offset, 1).unwrap().batches, theirs.read(offset, 1).unwrap().batches);
         }

@@ -19,6 +19,7 @@ fn with_lost_segments(leader: &Leader) -> Site {
     for path in site.disk.files().iter().filter(|path| path.starts_with(dir)) {
         site.storage.remove(path).unwrap();
     }
+
     site.storage.sync_dir(dir).unwrap();
     site.open();
     assert!(!site.writers[0].damage().is_empty());
@@ -36,7 +37,8 @@ fn repaired(site: &mut Site, leader: &Leader) -> Result<Checkpoint, SnapshotErro
 fn refused(site: &Site, leader: &Leader) -> usize {
     let mut refused = 0;
     for (ours, theirs) in site.writers.iter().zip(&leader.site.writers) {
-        let (ours, theirs) = (ours.reader(), theirs.reader());
+        let ours = ours.reader();
+        let theirs = theirs.reader();
         for offset in (ours.start().max(theirs.start()).get()..ours.end().get()).map(Offset) {
             match ours.read(offset, 1) {
                 Ok(read) => assert_eq!(read.batches, theirs.read(offset, 1).unwrap().batches, "{offset}"),
@@ -71,15 +73,19 @@ fn a_crash_during_a_repair_serves_nothing_wrong_and_the_next_start_completes_it(
     let mut before = with_lost_segments(&leader);
     before.close();
     before.disk.crash(Crash::LoseUnsynced);
+
     let cuts = (0..3).map(|seed| Crash::PowerCut { seed });
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced].into_iter().chain(cuts) {
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for change in 0.. {
             let disk = before.disk.fork();
-            let (storage, dir) = (disk.storage(), Path::new("/data").to_owned());
+            let storage = disk.storage();
+            let dir = Path::new("/data").to_owned();
             let mut site = Site { disk, storage, dir, engine: None, writers: Vec::new(), config: CONFIG };
             site.open();
             site.disk.stop_at(site.disk.changes() + change);
+
             let done = repaired(&mut site, &leader).is_ok() && !site.disk.is_stopped();
             site.close();
             site.disk.crash(crash);
@@ -87,6 +93,7 @@ fn a_crash_during_a_repair_serves_nothing_wrong_and_the_next_start_completes_it(
             site.open();
             refused(&site, &leader);
             site.writers.clear();
+
             let finished = finish_repair(&site.engine(), GROUP).unwrap();
             let mut checkpoint = site.engine().load_checkpoint(GROUP).unwrap().unwrap().newest;
             if checkpoint.applied == leader.metadata.snapshot {
@@ -98,6 +105,7 @@ fn a_crash_during_a_repair_serves_nothing_wrong_and_the_next_start_completes_it(
                 leader.fetch(&site).unwrap();
                 checkpoint = repaired(&mut site, &leader).unwrap();
             }
+
             site.open_logs(&checkpoint);
             assert_same_as(&site, &leader);
             if done {

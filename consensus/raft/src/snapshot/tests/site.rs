@@ -67,6 +67,7 @@ impl Site {
         let dir = PathBuf::from("/data");
         storage.create_dir(&dir).unwrap();
         storage.sync_dir(Path::new("/")).unwrap();
+
         let new = NewIdentity { cluster: CLUSTER, node: NodeId(node), incarnation: Incarnation(node.into()) };
         Engine::format(&storage, &dir, new).unwrap();
         let mut site = Self { disk, storage, dir, engine: None, writers: Vec::new(), config: CONFIG };
@@ -129,6 +130,7 @@ impl Site {
         for writer in &self.writers {
             writer.sync_target().run().unwrap();
         }
+
         let checkpoint = Checkpoint {
             group: GROUP,
             applied,
@@ -192,9 +194,11 @@ impl Leader {
         site.create_logs(3);
         site.append(0, 60);
         site.writers[1].set_log_start(Offset(100)).unwrap();
+
         let checkpoint = site.checkpoint(entry(61, 3), entry(80, 3));
         let manifest = build_manifest(&*site.storage, &site.dir, CLUSTER, &checkpoint, &[]).unwrap();
         site.append(60, 80);
+
         let exports = Exports::new(Arc::clone(&site.storage), &site.dir);
         let pinned = site.engine().pin(manifest.files().map(|(log, file)| (log, file.base)).collect());
         let exported = exports.offer(manifest.clone(), Arc::new(pinned)).unwrap();
@@ -274,6 +278,7 @@ pub(super) fn serve(
     if let Err(error) = pump(fetcher, &mut *object, *position, end) {
         return fetcher.ended(Ended::Broken(error.to_string()));
     }
+
     let how = if end == object.total() { Ended::Complete } else { Ended::Broken("cut off".to_owned()) };
     fetcher.ended(how)
 }

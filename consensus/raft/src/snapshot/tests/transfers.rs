@@ -16,6 +16,7 @@ fn a_manifest_lists_exactly_the_files_of_its_checkpoint() {
     let leader = Leader::new();
     let logs: Vec<_> = leader.manifest.logs.iter().map(|files| files.log).collect();
     assert_eq!(logs, [log(0), log(1)], "the empty log has no file");
+
     let [first, trimmed] = &leader.manifest.logs[..] else { panic!() };
     assert_eq!(first.files[0].base, Offset(0));
     assert_eq!(first.files.last().unwrap().end, Offset(180), "records after the checkpoint are not in it");
@@ -32,6 +33,7 @@ fn two_replicas_create_the_same_manifest() {
     other.create_logs(3);
     other.append(0, 60);
     other.writers[1].set_log_start(Offset(100)).unwrap();
+
     let applied = leader.manifest.snapshot;
     let checkpoint = other.checkpoint(applied, applied);
     let manifest =
@@ -52,12 +54,14 @@ fn an_empty_replica_fetches_every_byte_once() {
 fn progress_rises_to_the_length_of_all_files_and_counts_reused_ones() {
     let leader = Leader::new();
     let follower = leader.follower(40);
-    let (mut fetcher, all) = (leader.fetcher(&follower), leader.manifest.file_bytes());
+    let mut fetcher = leader.fetcher(&follower);
+    let all = leader.manifest.file_bytes();
     let mut seen = vec![fetcher.progress()];
     while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
         leader.serve(&mut fetcher, &ask, 500).unwrap();
         seen.push(fetcher.progress());
     }
+
     assert_eq!((seen[0], fetcher.progress()), ((0, None), (all, Some(all))));
     assert!(seen.is_sorted() && seen.iter().any(|(done, _)| (1..all).contains(done)), "{seen:?}");
 }
@@ -86,10 +90,12 @@ fn a_frame_that_was_written_ahead_and_never_committed_is_not_reused() {
         leader_epoch: LeaderEpoch(1),
         chain: None,
     };
+
     let writer = &mut follower.writers[0];
     writer.write_ahead(&[(&batch(41), stamp)]).unwrap();
     assert_eq!(writer.ahead().len(), 1);
-    let (base, place) = (writer.state().active_base, writer.ahead()[0].place);
+    let base = writer.state().active_base;
+    let place = writer.ahead()[0].place;
     leader.fetch(&follower).unwrap();
 
     let staging = staging::Staging::new(follower.disk.storage(), &follower.dir, leader.metadata.group);
@@ -104,6 +110,7 @@ fn a_segment_reused_in_place_survives_a_power_cut_after_the_installation() {
     let leader = Leader::new();
     let mut follower = leader.follower(5);
     follower.append(5, 40);
+
     let staged = leader.fetch(&follower).unwrap();
     assert!(staged.reused.len() > 3);
     follower.close();
@@ -201,6 +208,7 @@ fn a_restart_during_a_fetch_keeps_complete_files_and_fetches_the_rest() {
             let ask = fetcher.next_step().unwrap();
             leader.serve(&mut fetcher, &ask, 2_500).unwrap();
         }
+
         drop(fetcher);
         follower.close();
         follower.disk.crash(Crash::PowerCut { seed });
@@ -248,6 +256,7 @@ fn an_unreadable_first_part_in_the_log_or_in_staging_is_fetched() {
                 leader.serve(&mut interrupted, &ask, bytes_max).unwrap();
             }
         }
+
         let is_segment = |path: &PathBuf| path.starts_with(folder) && path.extension().is_some();
         let first = follower.disk.files().into_iter().find(is_segment).unwrap();
         follower.disk.spoil(&first, 8_192..8_704).unwrap();
@@ -265,6 +274,7 @@ fn exported_files_stay_while_they_are_pinned_and_are_refused_afterwards() {
         leader.site.writers[0].set_log_start(end).unwrap();
         leader.site.checkpoint(super::site::entry(81 + round, 3), super::site::entry(81 + round, 3));
     }
+
     let follower = Site::format(1);
     leader.fetch(&follower).unwrap();
 
@@ -291,9 +301,11 @@ fn only_new_bytes_keep_an_export() {
 fn a_slow_transfer_keeps_its_export() {
     let leader = Leader::new();
     let follower = Site::format(1);
-    let (mut fetcher, mut now_ms) = (leader.fetcher(&follower), 0);
+    let mut fetcher = leader.fetcher(&follower);
+    let mut now_ms = 0;
     let manifest = fetcher.next_step().unwrap();
     leader.serve(&mut fetcher, &manifest, u64::MAX).unwrap();
+
     while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
         now_ms += 50_000;
         assert_eq!(leader.exports.expire(now_ms), []);
@@ -313,9 +325,11 @@ fn a_newer_snapshot_continues_with_the_staged_files_of_the_older_one() {
         build_manifest(&*leader.site.storage, &leader.site.dir, super::site::CLUSTER, &checkpoint, &[])
             .unwrap();
     let exported = leader.exports.offer(manifest, std::sync::Arc::new(())).unwrap();
+
     leader.metadata.digest = exported.digest;
     leader.metadata.manifest_bytes = exported.manifest_bytes;
     leader.metadata.snapshot = exported.snapshot;
+
     let second = leader.fetch(&follower).unwrap();
     assert!(
         second.fetched_bytes < first.fetched_bytes / 2,

@@ -91,6 +91,7 @@ impl Sender {
             segment_size: (bytes > packet_bytes).then_some(packet_bytes),
             src_ip: None,
         };
+
         let is_taken = self.socket.try_send(&call).is_ok();
         if is_taken {
             self.taken.extend(contents.chunks(packet_bytes).map(|packet| (port, packet.to_vec())));
@@ -160,6 +161,7 @@ async fn a_full_buffer_of_the_kernel_stops_the_sender_and_loses_nothing() {
     assert!(sender.send(1, PACKET, 10 * PACKET));
     assert!(sender.send(1, PACKET, 100));
     assert!(!sender.send(1, PACKET, 100), "the train ends with a short packet");
+
     let calls = (0..100).take_while(|_| sender.send(2, PACKET, 10 * PACKET)).count();
     assert_eq!(calls, 4, "the train is full");
     let is_waited_for = async || sender.kernel.is_polled.load(Ordering::Relaxed);

@@ -96,6 +96,7 @@ async fn a_host_name_is_looked_up_again_for_each_attempt() {
     let _one = start_at(&authority, 1, one_at, BTreeMap::new(), Arc::new(SystemResolver));
     let _other = start_at(&authority, 2, other_at, BTreeMap::new(), Arc::new(SystemResolver));
     let ipv6 = SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, one_at.port()));
+
     // The name is unknown at first. Then it has the address of another machine, and at last an
     // additional address.
     let names = Script::of([unknown_name(), Ok(vec![other_at]), Ok(vec![ipv6, one_at])]);
@@ -130,6 +131,7 @@ async fn a_late_dial_leaves_the_connection_in_use_and_does_not_delay_the_next_di
         tuning: TransportTuning { redial: (TIMEOUT * 2, TIMEOUT * 2), ..long_timeouts() },
         ..config(credentials(&authority, 0), hello(0, 1), zero_at)
     };
+
     let mut zero = start_config(slow, Arc::new(NoBulk));
     eventually_async("node 0 dials", async || name.0.receiver_count() > 0).await;
     let mut one = start_at(&authority, 1, one_at, BTreeMap::new(), Arc::new(SystemResolver));
@@ -182,7 +184,9 @@ async fn an_expired_certificate_is_reported_on_both_sides_whichever_node_dials()
         let dialled = handshake::dial(&from.transport.shared, NodeId(to), &[target]).await;
         dialled.err().unwrap().to_string()
     };
-    let (refused, refuses) = (dial(&one, 0, addresses[0]).await, dial(&zero, 1, addresses[1]).await);
+    let refused = dial(&one, 0, addresses[0]).await;
+    let refuses = dial(&zero, 1, addresses[1]).await;
+
     assert!(refused.starts_with("E1312 node 0") && refused.contains("refuses this node: E1426"), "{refused}");
     assert!(
         refuses.starts_with(&format!("E1326 this node refuses node 1 at {}: E1426", addresses[1])),

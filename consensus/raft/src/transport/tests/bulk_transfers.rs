@@ -48,11 +48,13 @@ impl BulkObject for Object {
             assert!(held.recv().is_err());
             self.hold = None;
         }
+
         let mut fail = self.fail.lock().unwrap();
         if fail.is_some_and(|at| position >= at) {
             *fail = None;
             return Err(io::ErrorKind::Other.into());
         }
+
         drop(fail);
         let end = self.total.min(position + u64::try_from(bytes_max).unwrap());
         Ok((position..end).map(byte_at).collect())
@@ -94,10 +96,12 @@ async fn control_messages_overtake_a_64_mib_transfer() {
     let request = Bytes::from((64 * MIB).to_string());
     let mut reader = one.transport.shared.fetch(NodeId(0), request, 0).await.unwrap();
     assert_eq!(reader.total, 64 * MIB);
+
     let fetched = tokio::spawn(async move {
         read_all(&mut reader).await.unwrap();
         reader.position
     });
+
     // The transfer cannot end before all these messages were exchanged.
     for number in 0..100_u32 {
         one.transport.send(NodeId(0), Lane::Control, GROUP, numbered(number).into()).unwrap();
@@ -105,6 +109,7 @@ async fn control_messages_overtake_a_64_mib_transfer() {
         zero.transport.send(NodeId(1), Lane::Control, GROUP, numbered(number).into()).unwrap();
         while one.message().await.2 != numbered(number) {}
     }
+
     assert!(!fetched.is_finished());
     drop(release);
     assert_eq!(timeout(TIMEOUT, fetched).await.unwrap().unwrap(), 64 * MIB);
@@ -123,17 +128,20 @@ async fn transfers_that_nobody_reads_do_not_delay_messages() {
     let source = Arc::new(plain());
     let mut zero = start_with(credentials(&authority, 0), hello(0, 1), &addresses, source, tuning);
     let mut one = start_with(credentials(&authority, 1), hello(1, 1), &one_sees, Arc::new(NoBulk), tuning);
+
     one.up().await;
     zero.up().await;
     let mut stalled = Vec::new();
     for _ in 0..3 {
         stalled.push(one.transport.shared.fetch(NodeId(0), (64 * MIB).to_string().into(), 0).await.unwrap());
     }
+
     // Each stream is full after the server has sent one window of data.
     eventually_async("three full streams", async || {
         zero.transport.metrics().bulk_bytes_sent.get() >= 3 * (MIB - 128 * 1024)
     })
     .await;
+
     let large = Bytes::from(vec![7; 1 << 20]);
     for number in 0..20_u32 {
         for lane in [Lane::Append, Lane::Control] {
@@ -144,11 +152,13 @@ async fn transfers_that_nobody_reads_do_not_delay_messages() {
             assert_eq!(zero.message().await, (NodeId(1), lane, message));
         }
     }
+
     // A fourth transfer has to wait.
     let request = Bytes::from_static(b"1000");
     let fourth = one.transport.shared.fetch(NodeId(0), request.clone(), 0);
     assert!(timeout(Duration::from_millis(50), fourth).await.is_err());
     stalled.clear();
+
     let mut reader = eventually_async("the server notices the cancelled transfers", async || {
         let fetched = one.transport.shared.fetch(NodeId(0), request.clone(), 0).await;
         fetched
@@ -169,6 +179,7 @@ async fn an_interrupted_transfer_continues_where_it_stopped() {
     let position = reader.position;
     assert!(error.to_string().starts_with("E1317 node 0 stopped at byte"), "{error}");
     assert!(position <= MIB);
+
     let mut reader = one.transport.shared.fetch(NodeId(0), request, position).await.unwrap();
     read_all(&mut reader).await.unwrap();
     assert_eq!(reader.position, 3 * MIB);
@@ -181,10 +192,12 @@ async fn refusals_come_with_their_reason() {
         |request: &'static str, position| one.transport.shared.fetch(NodeId(0), request.into(), position);
     let text = fetch("gold", 0).await.unwrap_err().to_string();
     assert!(text.starts_with("E1316") && text.contains("nothing is called `gold`"), "{text}");
+
     let text = fetch("100", 101).await.unwrap_err().to_string();
     assert!(text.contains("beyond the end"), "{text}");
     let mut at_the_end = fetch("100", 100).await.unwrap();
     assert_eq!(at_the_end.next().await.unwrap(), None);
+
     let unknown = one.transport.shared.fetch(NodeId(5), Bytes::new(), 0).await.unwrap_err();
     assert!(matches!(unknown, TransportError::UnknownNode { .. }), "{unknown}");
     let large = Bytes::from(vec![0; BULK_REQUEST_BYTES_MAX + 1]);
@@ -202,6 +215,7 @@ async fn one_transfer_too_many_is_refused_not_queued() {
     let mut first = one.transport.shared.fetch(NodeId(0), "1000".into(), 0).await.unwrap();
     let second = one.transport.shared.fetch(NodeId(0), "1000".into(), 0).await.unwrap_err().to_string();
     assert!(second.contains("too many open bulk transfers"), "{second}");
+
     // RPCs have their own limit.
     assert_eq!(one.transport.ask(NodeId(0), "who?".into()).await.unwrap(), "who?");
     drop(release);

@@ -48,12 +48,14 @@ async fn full_pair() -> (TestNode, TestNode) {
     let authority = Authority::create(CLUSTER).unwrap();
     let [near, far, link, nowhere] = free_addresses();
     tokio::spawn(slow_link(tokio::net::UdpSocket::bind(link).await.unwrap(), near, far));
+
     let tuning = TransportTuning { queue_bytes_max: (APPENDS - 1) * MIB + MIB / 2, ..long_timeouts() };
     let mut zero =
         start_with(credentials(&authority, 0), hello(0, 1), &[near, link], Arc::new(Zeros), tuning);
     let mut one = start(&authority, hello(1, 1), &[nowhere, far]);
     zero.up().await;
     one.up().await;
+
     let entries = Bytes::from(vec![7; MIB]);
     for _ in 0..APPENDS {
         zero.transport.send(NodeId(1), Lane::Append, GROUP, entries.clone().into()).unwrap();

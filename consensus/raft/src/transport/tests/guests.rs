@@ -35,15 +35,18 @@ async fn a_guest_may_send_rpcs_and_becomes_a_member_once_registered() {
     let [zero_at, nine_at] = free_addresses::<2>();
     let mut zero = start(&authority, hello(0, 1), &[zero_at]);
     zero.transport.know(directory(10, &[(0, zero_at)], true));
+
     let nine = {
         let peers = BTreeMap::from([(NodeId(0), zero_at.into()), (NodeId(9), nine_at.into())]);
         let config = TransportConfig { peers, ..config(credentials(&authority, 9), hello(9, 1), nine_at) };
         start_config(config, Arc::new(NoBulk))
     };
     stands(&zero, 9, false).await;
+
     // Each node records the connection by itself.
     eventually_async("the guest is connected", async || !nine.transport.reachable().is_empty()).await;
     assert_eq!(nine.transport.ask(NodeId(0), Bytes::from_static(b"who leads?")).await.unwrap(), "who leads?");
+
     let fetched =
         nine.transport.shared.fetch(NodeId(0), Bytes::from_static(b"1"), 0).await.unwrap_err().to_string();
     assert!(fetched.contains("E1323"), "{fetched}");
@@ -51,6 +54,7 @@ async fn a_guest_may_send_rpcs_and_becomes_a_member_once_registered() {
         zero.transport.send(NodeId(9), Lane::Control, GROUP, Bytes::new().into()),
         Err(Dropped::Guest)
     );
+
     nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"vote for me").into()).unwrap();
     eventually_async("both messages are dropped", async || {
         zero.transport.metrics().dropped_guest().get() >= 2
@@ -96,12 +100,14 @@ async fn a_node_that_moved_is_dialled_at_its_new_address() {
 async fn nodes_with_different_cluster_origins_do_not_connect_and_report_both() {
     let authority = Authority::create(CLUSTER).unwrap();
     let (mut zero, one) = pair(&authority).await;
-    let (ours, theirs) = (Incarnation(0xaa), Incarnation(0xbb));
+    let ours = Incarnation(0xaa);
+    let theirs = Incarnation(0xbb);
     let founded = |origin| Directory { origin: Some(origin), index: RaftIndex(5), ..Directory::default() };
     one.transport.know(founded(theirs));
     zero.transport.know(founded(ours));
     one.transport.introduce_anew();
     while !matches!(zero.next().await, Event::Down(NodeId(1), _)) {}
+
     let address = one.transport.shared.endpoint.local_addr().unwrap();
     let text = eventually_async("a refusal because of the origin", async || {
         let target = Arc::new(resolve::DialTarget::new(address.into()));

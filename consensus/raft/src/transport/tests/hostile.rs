@@ -65,11 +65,13 @@ async fn connected(authority: &Authority, address: SocketAddr, hello: Identity) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_cluster_is_refused_with_both_ids_on_either_side() {
-    let (ours, theirs) = (Authority::create(CLUSTER).unwrap(), Authority::create(ClusterId(0xbad)).unwrap());
+    let ours = Authority::create(CLUSTER).unwrap();
+    let theirs = Authority::create(ClusterId(0xbad)).unwrap();
     let (node, address) = lonely(&ours, long_timeouts());
     let refusal = HostilePeer::dial(&credentials(&theirs, 1), address).await.err().unwrap().to_string();
     assert!(refusal.contains(&CLUSTER.to_string()), "{refusal}");
     assert!(refusal.contains(&ClusterId(0xbad).to_string()), "{refusal}");
+
     // The certificate has the right cluster id, the hello another one.
     let peer = HostilePeer::dial(&credentials(&ours, 1), address).await.unwrap();
     let refusal =
@@ -81,13 +83,15 @@ async fn another_cluster_is_refused_with_both_ids_on_either_side() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_dials_another_cluster_reports_both_clusters() {
-    let (ours, theirs) = (Authority::create(CLUSTER).unwrap(), Authority::create(ClusterId(0xbad)).unwrap());
+    let ours = Authority::create(CLUSTER).unwrap();
+    let theirs = Authority::create(ClusterId(0xbad)).unwrap();
     let addresses = free_addresses::<2>();
     let zero = start(&ours, hello(0, 1), &addresses);
     let _one = start(&theirs, Identity { cluster: ClusterId(0xbad), ..hello(1, 1) }, &addresses);
     let target = Arc::new(resolve::DialTarget::new(addresses[1].into()));
     let dialled = handshake::dial(&zero.transport.shared, NodeId(1), &[target]).await;
     let text = dialled.err().unwrap().to_string();
+
     assert!(text.contains(&CLUSTER.to_string()), "{text}");
     assert!(text.contains(&ClusterId(0xbad).to_string()), "{text}");
     assert_eq!(zero.transport.connected(), []);
@@ -101,6 +105,7 @@ async fn a_node_must_be_who_its_certificate_says() {
     let refusal = impostor.hello(hello(1, 1)).await.unwrap_err().to_string();
     assert!(refusal.contains("E1407") && refusal.contains("node 1"), "{refusal}");
     assert!(refusal.contains("node 2"), "{refusal}");
+
     let twin = HostilePeer::dial(&credentials(&authority, 0), address).await.unwrap();
     let refusal = twin.hello(hello(0, 2)).await.unwrap_err().to_string();
     assert!(refusal.contains("E1322"), "{refusal}");
@@ -120,6 +125,7 @@ async fn a_hello_of_no_common_version_or_of_garbage_is_refused() {
         refusal.contains("E1304") && refusal.contains("7 to 9") && refusal.contains("upgrade node 0"),
         "{refusal}"
     );
+
     let garbage = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let refusal = garbage.say(&[0xff; HELLO_LEN]).await.unwrap_err().to_string();
     assert!(refusal.contains("no hello"), "{refusal}");
@@ -133,6 +139,7 @@ async fn a_node_of_version_1_is_refused_and_told_to_upgrade() {
     let older = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let frame = HelloFrame { versions: (1, 1), ..introduction(hello(1, 1)) };
     older.say(&frame.encode()).await.unwrap_err();
+
     let refusal = older.closed().await;
     let expected =
         "E1304 node 1 supports versions 1 to 1 of the peer protocol, node 0 supports 2 to 2: upgrade node 1";
@@ -146,17 +153,21 @@ async fn a_newer_boot_epoch_replaces_the_connection_and_an_older_one_is_refused(
     let (mut node, address) = lonely(&authority, long_timeouts());
     let first = connected(&authority, address, hello(1, 5)).await;
     assert_eq!(node.up().await, hello(1, 5));
+
     let second = connected(&authority, address, hello(1, 6)).await;
     assert!(matches!(node.next().await, Event::Down(NodeId(1), cause) if cause.starts_with("E1314")));
     assert_eq!(node.up().await, hello(1, 6));
     assert!(first.closed().await.contains("E1314"));
+
     let older = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let refusal = older.hello(hello(1, 5)).await.unwrap_err().to_string();
     assert!(refusal.contains("E1305 node 1"), "{refusal}");
+
     let copy = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let frame = HelloFrame { session: SESSION + 1, ..introduction(hello(1, 6)) };
     let refusal = copy.say(&frame.encode()).await.unwrap_err().to_string();
     assert!(refusal.contains("E1319 node 1"), "{refusal}");
+
     let formatted = Identity { incarnation: Incarnation(1), ..hello(1, 7) };
     let wiped = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let refusal = wiped.hello(formatted).await.unwrap_err().to_string();
@@ -176,6 +187,7 @@ async fn a_silent_connection_is_closed_after_the_handshake_timeout() {
         HostilePeer::dial(&credentials(&authority, 1), address).await
     })
     .await;
+
     mute.closed().await;
     assert_eq!(node.transport.connected(), []);
     eventually_async("it is counted", async || node.transport.metrics().handshakes_failed.get() > 0).await;
@@ -188,6 +200,7 @@ async fn damaged_and_oversized_frames_close_that_connection_and_nothing_else() {
     let (mut node, address) = lonely(&authority, long_timeouts());
     let good = connected(&authority, address, hello(2, 1)).await;
     assert_eq!(node.up().await, hello(2, 1));
+
     let mut lane = good.connection.open_uni().await.unwrap();
     lane.write_all(&[1, 1, 0, 0]).await.unwrap();
     let huge = [&[1, 1, 0, 0][..], &u32::MAX.to_le_bytes(), &[1], &[0; 8]].concat();
@@ -201,12 +214,14 @@ async fn damaged_and_oversized_frames_close_that_connection_and_nothing_else() {
         (&cut_short, "E1309"),
         (&unknown, "E1309"),
     ];
+
     for (epoch, (bytes, told)) in (1..).zip(cases) {
         let bad = connected(&authority, address, hello(1, epoch)).await;
         assert_eq!(node.up().await, hello(1, epoch));
         let mut stream = bad.connection.open_uni().await.unwrap();
         stream.write_all(bytes).await.unwrap();
         stream.finish().unwrap();
+
         let closed = bad.closed().await;
         assert!(closed.contains(told), "{bytes:?}: {closed}");
         assert!(matches!(node.next().await, Event::Down(NodeId(1), cause) if cause.starts_with(told)));
@@ -229,6 +244,7 @@ async fn a_second_stream_of_a_lane_and_an_oversized_bulk_request_are_violations(
         stream.write_all(&[1, 1, 0, 0]).await.unwrap();
         streams.push(stream);
     }
+
     assert!(twice.closed().await.contains("E1309"));
     node.up_with(1).await;
     let greedy = connected(&authority, address, hello(1, 2)).await;
@@ -236,6 +252,7 @@ async fn a_second_stream_of_a_lane_and_an_oversized_bulk_request_are_violations(
     let head = [&[1, 0, 0, 0][..], &[0xff; 12]].concat();
     send.write_all(&head).await.unwrap();
     assert!(greedy.closed().await.contains("E1308"));
+
     let odd = connected(&authority, address, hello(1, 3)).await;
     let (mut send, _receive) = odd.connection.open_bi().await.unwrap();
     send.write_all(&[9; 16]).await.unwrap();
@@ -249,11 +266,13 @@ async fn a_peer_that_does_not_read_costs_a_bounded_queue() {
     let (mut node, address) = lonely(&authority, tuning);
     let deaf = connected(&authority, address, hello(1, 1)).await;
     node.up_with(1).await;
+
     let message = Bytes::from(vec![0; 1 << 20]);
     let sent = (0..200).map(|_| node.transport.send(NodeId(1), Lane::Append, GROUP, message.clone().into()));
     let full = sent.filter(|sent| *sent == Err(Dropped::Full)).count();
     assert!(full > 100, "{full} of 200 MiB were dropped");
     assert_eq!(node.transport.metrics().dropped_full().get(), u64::try_from(full).unwrap());
+
     // Control messages have their own queue.
     node.transport.send(NodeId(1), Lane::Control, GROUP, Bytes::from_static(b"beat").into()).unwrap();
     assert_eq!(
@@ -270,6 +289,7 @@ async fn a_silent_peer_is_disconnected_after_the_idle_timeout() {
     let (mut node, address) = lonely(&authority, short_idle);
     let (sender, receiver) = std::sync::mpsc::sync_channel::<()>(0);
     let credentials = credentials(&authority, 1);
+
     // A separate runtime that stops polling. To the node this looks like a machine without power.
     let silent = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -281,6 +301,7 @@ async fn a_silent_peer_is_disconnected_after_the_idle_timeout() {
         receiver.recv().unwrap();
         drop(peer);
     });
+
     node.up_with(1).await;
     assert!(matches!(node.next().await, Event::Down(NodeId(1), cause) if cause.starts_with("E1310")));
     sender.send(()).unwrap();

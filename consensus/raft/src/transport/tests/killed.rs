@@ -8,9 +8,12 @@ use super::*;
 #[test]
 fn a_killed_peer_is_noticed_without_a_timeout() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (addresses, [nowhere]) = (free_addresses::<2>(), free_addresses::<1>());
-    let (here, killed) = (Runtime::new().unwrap(), Runtime::new().unwrap());
+    let addresses = free_addresses::<2>();
+    let [nowhere] = free_addresses::<1>();
+    let here = Runtime::new().unwrap();
+    let killed = Runtime::new().unwrap();
     let mut zero = here.block_on(async { start(&authority, hello(0, 1), &addresses) });
+
     // If it dialed too, its connection could replace the first one.
     let one = killed.block_on(async { start(&authority, hello(1, 1), &[nowhere, addresses[1]]) });
     here.block_on(async {
@@ -21,6 +24,7 @@ fn a_killed_peer_is_noticed_without_a_timeout() {
             zero.transport.echo(NodeId(1), &[7], TIMEOUT).await.unwrap();
         }
     });
+
     // Its tasks end without a word to the peer, and then its port is free.
     drop(killed);
     drop(one);

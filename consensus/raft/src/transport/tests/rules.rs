@@ -119,6 +119,7 @@ fn registered_incarnations_are_members_and_all_others_guests() {
     assert!(of(LinkFacts { session: 8, ..facts(1, 6) }).is_ok());
     assert!(matches!(of(facts(1, 4)), Err(E::StaleBootEpoch { .. })));
     assert!(matches!(of(LinkFacts { session: 8, ..facts(1, 5) }), Err(E::SecondProcess { .. })));
+
     let formatted = LinkFacts { peer: Identity { incarnation: FORMATTED, ..hello(1, 9) }, ..facts(1, 9) };
     assert!(matches!(of(formatted), Err(E::IncarnationChanged { .. })));
     assert!(of(facts(2, 1)).is_ok(), "not bound yet");
@@ -171,6 +172,7 @@ fn the_newer_boot_epoch_wins_and_a_guest_never_replaces_a_member() {
     let stale = admit(&facts(1, 4), false, Some((&current, true)));
     assert!(matches!(stale, Err(TransportError::StaleBootEpoch { .. })));
     assert!(admit(&facts(1, 4), false, None).is_ok(), "alone, it may ask");
+
     let formatted = LinkFacts { peer: Identity { incarnation: FORMATTED, ..hello(1, 9) }, ..facts(1, 9) };
     let refused = admit(&formatted, false, Some((&current, true)));
     assert!(matches!(refused, Err(TransportError::NodeIdTaken { .. })));
@@ -203,10 +205,12 @@ proptest! {
         if magic {
             bytes[..8].copy_from_slice(b"tidelgPR");
         }
+
         let all: [u8; HELLO_LEN] = [&bytes[..], &tail].concat().try_into().unwrap();
         if let Ok(frame) = HelloFrame::decode(&all) {
             prop_assert_eq!(frame.encode(), all);
         }
+
         let head: [u8; FRAME_HEAD] = *bytes.first_chunk().unwrap();
         if let Ok((length, _)) = decode_head(head, NodeId(0)) {
             prop_assert!(length <= MESSAGE_BYTES_MAX);

@@ -36,13 +36,15 @@ fn only_a_catalogue_with_quotas_has_format_2() {
 #[test]
 fn each_rate_changes_by_itself_and_a_repeated_change_makes_no_event() {
     let mut catalogue = catalogue();
-    let (set, replace) = (QuotaChange::set, QuotaChange::replace);
+    let set = QuotaChange::set;
+    let replace = QuotaChange::replace;
     for change in
         [set(alice(), WRITING), set(alice(), READING), set(alice(), READING), replace(alice(), READING)]
     {
         let cause = Cause { node: NodeId(1), time: TimestampMs(5), actor: None, reason: None, address: None };
         assert_eq!(catalogue.apply(command(change).caused_by(cause)), Outcome::Noted);
     }
+
     let texts: Vec<String> = catalogue.events(Some(0), 10).0.into_iter().map(|event| event.text).collect();
     let expected = ["producer_byte_rate=1000", "consumer_byte_rate=2000", "producer_byte_rate removed"];
     assert_eq!(
@@ -61,6 +63,7 @@ fn a_full_list_of_quotas_refuses_only_new_entities() {
     for number in 0..QUOTAS_MAX {
         assert_eq!(set(number, WRITING), Outcome::Noted);
     }
+
     assert!(matches!(set(QUOTAS_MAX, WRITING), Outcome::Refused(Refusal::TooMuchAccess { .. })));
     assert_eq!(set(0, READING), Outcome::Noted);
     let zero = Rates { produce: Some(0), consume: None };
@@ -84,6 +87,7 @@ fn the_tombstones_of_a_restored_catalogue_have_golden_bytes() {
         [tidelog_messages::access::Operation::Read].into(),
     );
     let item = tidelog_messages::protocol::ArchivedAccess::Quota { entity: alice(), rates: WRITING };
+
     for change in [
         AccessChange::Restore(item.clone()),
         AccessChange::ChangeQuota(QuotaChange::replace(alice(), Rates::default())),
@@ -93,6 +97,7 @@ fn the_tombstones_of_a_restored_catalogue_have_golden_bytes() {
     ] {
         assert_eq!(catalogue.apply(MetaCommand::ChangeAccess(change)), Outcome::Noted);
     }
+
     let decoded = Catalogue::decode(&catalogue.encode()).unwrap();
     assert!(decoded == catalogue && decoded.keeps_removed(&item));
     assert_eq!(catalogue.encode(), golden);

@@ -62,6 +62,7 @@ fn rules_for_the_same_principal_and_resource_are_one() {
         catalogue.apply(allow("user:alice", "write,create", "channel:orders"));
         catalogue.apply(allow("user:alice", "read", "group:billing"));
     }
+
     assert_eq!(
         rules(&catalogue),
         ["user:alice read,write,create channel:orders", "user:alice read group:billing"]
@@ -83,6 +84,7 @@ fn a_removed_user_leaves_no_permissions() {
     catalogue.apply(allow("user:alice", "read", "channel:orders"));
     catalogue.apply(allow("client:alice", "read", "channel:orders"));
     catalogue.apply(allow("user:*", "describe", "channel:*"));
+
     let others = ["client:alice read channel:orders", "user:* describe channel:*"];
     let keys = keys(b"another salt");
     let change = AccessChange::SetUser { name: "alice".to_owned(), keys: keys.clone() };
@@ -102,11 +104,13 @@ fn keys_change_for_each_hash_function_and_the_rules_stay() {
     let UserKeys { sha256, sha512 } = keys(&[7; 32]);
     let set = |keys: &Option<PasswordKeys>| KeysChange::Set(keys.clone().unwrap());
     let mut change = |sha256, sha512| {
-        let (name, changes) = ("alice".to_owned(), KeysChanges { sha256, sha512 });
+        let name = "alice".to_owned();
+        let changes = KeysChanges { sha256, sha512 };
         let outcome = catalogue.apply(MetaCommand::ChangeAccess(AccessChange::ChangeKeys { name, changes }));
         assert_eq!((rules(&catalogue).len(), catalogue.salt_cluster()), (1, None));
         (outcome == Outcome::Noted, catalogue.user("alice").cloned())
     };
+
     let only_one = UserKeys { sha256: sha256.clone(), sha512: None };
     assert_eq!(change(set(&sha256), KeysChange::Keep), (true, Some(only_one.clone())));
     assert_eq!(change(KeysChange::Remove, set(&sha256)), (false, Some(only_one)), "keys of a wrong size");
@@ -126,6 +130,7 @@ fn what_cannot_be_stored_changes_nothing() {
     let short = UserKeys { sha512: keys(b"eight or more").sha256, ..keys(b"eight or more") };
     let rule = |acl| MetaCommand::ChangeAccess(AccessChange::Allow(acl));
     let good = || acl("user:alice", "read", "channel:orders");
+
     for command in [
         user("*", keys(b"eight or more")),
         user("", keys(b"eight or more")),
@@ -149,10 +154,12 @@ fn users_and_rules_are_limited() {
     for number in 0..USERS_MAX {
         assert_eq!(catalogue.apply(set_user(&format!("user-{number}"))), Outcome::Noted);
     }
+
     for number in 0..ACLS_MAX {
         let channel = format!("channel:{number}");
         assert_eq!(catalogue.apply(allow("user:alice", "read", &channel)), Outcome::Noted);
     }
+
     let before = catalogue.clone();
     let refused = |what: &str, max| Outcome::Refused(Refusal::TooMuchAccess { what: what.to_owned(), max });
     assert_eq!(catalogue.apply(set_user("one-more")), refused("users", USERS_MAX));
@@ -190,11 +197,13 @@ fn revocations_survive_a_checkpoint_and_a_full_list_drops_none() {
     for id in 0..REVOCATIONS_MAX {
         assert_eq!(catalogue.apply(revoke(id, "first")), Outcome::Noted);
     }
+
     let full = catalogue.clone();
     assert_eq!(catalogue.apply(revoke(0, "repeated")), Outcome::Noted);
     let refused = catalogue.apply(revoke(REVOCATIONS_MAX, "one more"));
     assert!(matches!(refused, Outcome::Refused(Refusal::TooMuchAccess { .. })), "{refused:?}");
     assert!(catalogue == full && Catalogue::decode(&catalogue.encode()).unwrap() == full);
+
     catalogue.apply(MetaCommand::ChangeAccess(AccessChange::Reinstate { id: CertificateId(0) }));
     assert_eq!(catalogue.apply(revoke(REVOCATIONS_MAX, "one more")), Outcome::Noted);
     assert!(!catalogue.revoked().contains_key(&CertificateId(0)));
@@ -208,10 +217,12 @@ fn a_denial_needs_the_new_version_and_outlasts_its_user_also_in_a_restore() {
     let ranged = Acl { from: "10.0.0.0/8".parse().ok(), ..plain.clone() };
     let all = [plain, ranged, denial.clone(), acl("role:alice", "read", "cluster")];
     assert_eq!(all.clone().map(|rule| AccessChange::Allow(rule).since()), [1, 2, 2, 2]);
+
     let restore = |rule: &Acl| AccessChange::Restore(ArchivedAccess::Rule(rule.clone()));
     for rule in &all {
         catalogue.change_access(restore(rule)).unwrap();
     }
+
     assert_eq!(catalogue.rules().collect::<Vec<_>>(), all);
     catalogue.apply(remove_user("alice"));
     catalogue.change_access(restore(&Acl { operations: [Operation::Write].into(), ..denial })).unwrap();

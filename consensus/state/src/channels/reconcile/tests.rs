@@ -96,6 +96,7 @@ fn a_channel_is_opened_reported_closed_and_deleted() {
             done.carry_out(&mut catalogue, proposals);
         }
     }
+
     assert_eq!(catalogue.channel_of(generation).unwrap().state, ChannelState::Active);
     assert!(reconcile(&catalogue, &done, &leading([0, 1, 2])).is_empty());
     // Delete the channel.
@@ -107,6 +108,7 @@ fn a_channel_is_opened_reported_closed_and_deleted() {
             done.carry_out(&mut catalogue, proposals);
         }
     }
+
     assert_eq!(catalogue.channel_of(generation), None);
     assert!(reconcile(&catalogue, &done, &leading([0, 1, 2])).is_empty());
 }
@@ -122,6 +124,7 @@ fn added_partitions_are_opened_and_reported() {
         let proposals = reconcile(&catalogue, &done, &leading([1, 2]));
         done.carry_out(&mut catalogue, proposals);
     }
+
     assert_eq!(catalogue.apply(MetaCommand::ChangeChannel { generation, change }), Outcome::Noted);
     for step in steps {
         assert!(catalogue.channel_of(generation).unwrap().is_growing(), "{step}");
@@ -129,6 +132,7 @@ fn added_partitions_are_opened_and_reported() {
         assert_eq!(proposals.len(), 2, "{step}");
         done.carry_out(&mut catalogue, proposals);
     }
+
     assert!(!catalogue.channel_of(generation).unwrap().is_growing());
     assert_eq!(done.open.len(), 5);
     assert!(reconcile(&catalogue, &done, &leading([0, 1, 2])).is_empty());
@@ -170,22 +174,28 @@ fn a_channel_that_is_created_again_continues_where_it_ended() {
     };
     let ends: Ends = (0..).map(Partition).zip([end(100, &["billing"]), end(7, &[]), end(0, &[])]).collect();
     catalogue.apply(MetaCommand::DeleteChannels(vec![generation]));
+
     let carriers: Vec<_> = catalogue.channel_of(generation).unwrap().logs().collect();
     for (log, group) in &carriers {
         let of_group = done.ends.entry((*group, generation)).or_default();
         of_group.insert(log.partition, ends[&log.partition].clone());
         done.closed.insert((*group, generation), LeaderEpoch(5));
     }
+
     let reports = reconcile(&catalogue, &done, &leading([0]));
     done.carry_out(&mut catalogue, reports);
     assert_eq!(catalogue.channel_of(generation), None);
-    let (name, uuid) = ("orders".to_owned(), ChannelUuid(2));
+
+    let name = "orders".to_owned();
+    let uuid = ChannelUuid(2);
     let new = NewChannel { name, uuid, partitions: 3, replicas: None, segment_bytes: 1 << 20 };
     catalogue.apply(MetaCommand::create(vec![new]));
+
     let next = catalogue.channel("orders").unwrap();
     for (partition, end) in &ends {
         assert_eq!(next.first_offset(*partition), end.offset);
     }
+
     let mut begun = Ends::new();
     for (_, command) in reconcile(&catalogue, &done, &leading([1, 2])) {
         if let Command::OpenLogs { logs } = command {

@@ -68,8 +68,10 @@ fn a_value_is_described_as_it_was_set() {
         ("leader.replication.throttled.replicas", "0:1,1:2", -1),
         ("leader.replication.throttled.replicas", "*", -1),
     ];
+
     for (name, text, number) in values {
-        let (setting, set) = (Setting::named(name).unwrap(), settings(&[(name, text), ("flush.ms", "7")]));
+        let setting = Setting::named(name).unwrap();
+        let set = settings(&[(name, text), ("flush.ms", "7")]);
         let mut out = FieldWriter::new();
         let stored: Settings = FieldReader::new(out.put(&set).as_slice()).get("settings").unwrap();
         assert_eq!(stored, set);
@@ -77,6 +79,7 @@ fn a_value_is_described_as_it_was_set() {
         assert_eq!((setting.text(value).as_str(), stored.number(setting)), (text, number));
         assert!(setting.allows(value), "{name}={text}");
     }
+
     assert_eq!(Setting::CleanupPolicy.parse("delete, compact"), Some((COMPACT | DELETE).into()));
     assert_eq!(Setting::Preallocate.parse("TRUE"), Some(1.into()));
 }
@@ -102,9 +105,11 @@ fn other_values_are_refused() {
         ("leader.replication.throttled.replicas", "0"),
         ("leader.replication.throttled.replicas", &many),
     ];
+
     for (name, text) in refused {
         assert_eq!(Setting::named(name).unwrap().parse(text), None, "{name}={text}");
     }
+
     for (setting, number) in
         [(Setting::CleanupPolicy, 4), (Setting::Preallocate, 2), (Setting::DirtyRatio, 1)]
     {

@@ -67,7 +67,8 @@ pub fn without_unit(name: &str, text: &str) -> Result<String, String> {
     let Some(units) = units(name).filter(|_| text.trim().parse::<i64>().is_err()) else {
         return Ok(text.to_owned());
     };
-    let (text, unlimited) = (text.trim(), unlimited(name));
+    let text = text.trim();
+    let unlimited = unlimited(name);
     let number = if ["none", NO_LIMIT].contains(&text) { unlimited } else { multiplied(text, units) };
     number.map(|number| number.to_string()).ok_or_else(|| {
         let short = |text: &str| text.escape_debug().take(64).collect::<String>();

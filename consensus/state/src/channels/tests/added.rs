@@ -15,11 +15,13 @@ use crate::versions::APPLY_VERSION;
 fn an_old_channel_with_records_gets_a_new_log() {
     let mut world = World::new(1);
     world.register(APPLY_VERSION);
-    let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+    let name = "orders".to_owned();
+    let uuid = ChannelUuid(1);
     let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 4096 };
     world.apply_meta(Command::Meta(MetaCommand::create(vec![new])));
     world.reconcile();
     world.apply(plain(1, 5, 1));
+
     let others: Vec<Generation> =
         (2..).map(Generation).take(CLOSED_MAX.saturating_add(LOGS_PER_ENTRY_MAX)).collect();
     for generations in others.chunks(LOGS_PER_ENTRY_MAX) {
@@ -31,6 +33,7 @@ fn an_old_channel_with_records_gets_a_new_log() {
     world.reconcile();
     assert!(!world.machines.catalogue().channel("orders").unwrap().is_growing());
     world.crash_and_replay(Crash::LoseUnsynced);
+
     let added = LogId { generation: Generation(1), partition: Partition(1) };
     assert_eq!(world.machines.readers().reader(added).map(|reader| reader.end()), Some(Offset(0)));
     assert_eq!(world.reader(1).end(), Offset(5));

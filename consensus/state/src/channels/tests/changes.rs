@@ -35,6 +35,7 @@ fn settings_belong_to_one_generation_and_survive_a_checkpoint() {
         settings: [(Setting::CleanupPolicy, COMPACT)].into(),
         channels: vec![creation("orders", 1)],
     });
+
     let first = catalogue.channel("orders").unwrap().generation;
     let set = ChannelChange::Settings { set: [(Setting::RetentionMs, 5)].into(), reset: Vec::new() };
     let early = change(&mut catalogue, first, set.clone());
@@ -43,6 +44,7 @@ fn settings_belong_to_one_generation_and_survive_a_checkpoint() {
     for _ in 0..2 {
         assert_eq!(change(&mut catalogue, first, set.clone()), Outcome::Noted, "also repeated");
     }
+
     let restored = Catalogue::decode(&catalogue.encode()).unwrap();
     assert_eq!(restored, catalogue);
     let settings = |catalogue: &Catalogue| catalogue.channel("orders").unwrap().settings.clone();
@@ -67,6 +69,7 @@ fn a_value_that_a_setting_cannot_have_changes_nothing() {
     let refused = Refusal::SettingOutOfRange { name: "cleanup.policy".to_owned(), value: value.to_string() };
     let changed =
         change(&mut catalogue, generation, ChannelChange::Settings { set: set.clone(), reset: vec![] });
+
     assert_eq!(changed, Outcome::Refused(refused.clone()));
     let channels = vec![creation("other", 1)];
     let created = catalogue.apply(MetaCommand::CreateChannels {
@@ -83,21 +86,26 @@ fn a_value_that_a_setting_cannot_have_changes_nothing() {
 fn the_longest_beginning_of_a_name_decides() {
     let mut catalogue = catalogue();
     let default = |catalogue: &mut Catalogue, prefix: &str, set: &[(Setting, i64)], reset: &[Setting]| {
-        let (prefix, set) = (prefix.to_owned(), set.iter().copied().collect());
+        let prefix = prefix.to_owned();
+        let set = set.iter().copied().collect();
         catalogue.apply(MetaCommand::ChangeDefaults { prefix, set, reset: reset.to_vec() })
     };
-    let [age, bytes] = [Setting::RetentionMs, Setting::RetentionBytes];
+    let age = Setting::RetentionMs;
+    let bytes = Setting::RetentionBytes;
+
     for (prefix, set) in
         [("", vec![(age, 1), (bytes, 1)]), ("logs.", vec![(age, 2)]), ("logs.b", vec![(age, 3)])]
     {
         assert_eq!(default(&mut catalogue, prefix, &set, &[]), Outcome::Noted);
     }
+
     let generation = active(&mut catalogue, "logs.app", 1);
     let counting = |catalogue: &Catalogue| {
         let settings = catalogue.settings(catalogue.channel("logs.app").unwrap());
         [age, bytes].map(|setting| settings.limit(setting))
     };
     assert_eq!(counting(&catalogue), [Some(2), Some(1)]);
+
     let set = ChannelChange::Settings { set: [(bytes, 7)].into(), reset: Vec::new() };
     change(&mut catalogue, generation, set);
     default(&mut catalogue, "logs.", &[], &[age]);
@@ -120,6 +128,7 @@ fn added_partitions_wait_for_reports_that_include_them() {
     let generation = active(&mut catalogue, "orders", 4);
     assert_eq!(grow(&mut catalogue, generation, 6), Outcome::Noted);
     assert_eq!(grow(&mut catalogue, generation, 7), Outcome::Noted, "before the first change is complete");
+
     let channel = catalogue.channel("orders").unwrap().clone();
     assert_eq!((channel.groups.len(), channel.state, channel.is_growing()), (7, ChannelState::Active, true));
     let most = catalogue.load.values().max().unwrap();
@@ -136,6 +145,7 @@ fn added_partitions_wait_for_reports_that_include_them() {
         }
         catalogue.channel("orders").unwrap().is_growing()
     };
+
     assert!(report(&mut catalogue, 4), "the report of the creation is repeated");
     assert!(report(&mut catalogue, 6));
     assert!(!report(&mut catalogue, 7));
@@ -164,6 +174,7 @@ fn an_added_partition_continues_where_the_previous_generation_ended() {
     let mut catalogue = catalogue();
     let first = active(&mut catalogue, "orders", 2);
     delete(&mut catalogue, first).unwrap();
+
     let logs: Vec<_> = catalogue.channel_of(first).unwrap().logs().collect();
     let end = |offset| LogEnd { offset: Offset(offset), cursors: ["billing".to_owned()].into() };
     for (log, group) in logs {
@@ -172,6 +183,7 @@ fn an_added_partition_continues_where_the_previous_generation_ended() {
         let closed = vec![ClosedLogs { generation: first, last_epoch: LeaderEpoch(1), ends }];
         catalogue.apply(MetaCommand::ReportLogs { group, opened: Vec::new(), closed });
     }
+
     let next = active(&mut catalogue, "orders", 1);
     grow(&mut catalogue, next, 2);
     let channel = catalogue.channel("orders").unwrap();
@@ -189,6 +201,7 @@ fn an_old_channel_gets_partitions_only_on_groups_that_have_it() {
         let generation = created(&mut catalogue, &format!("n{number}"), 1);
         end(&mut catalogue, generation, 1);
     }
+
     assert_eq!(grow(&mut catalogue, old, 4), Outcome::Noted);
     assert_eq!(catalogue.channel("old").unwrap().groups, [group; 4]);
     let new = active(&mut catalogue, "new", 1);

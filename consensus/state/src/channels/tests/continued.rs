@@ -13,7 +13,8 @@ use crate::outcome::Outcome;
 use crate::versions::APPLY_VERSION;
 
 fn create(world: &mut World, command: impl Fn(Vec<NewChannel>) -> MetaCommand, uuid: u128) -> LogId {
-    let (name, uuid) = ("orders".to_owned(), ChannelUuid(uuid));
+    let name = "orders".to_owned();
+    let uuid = ChannelUuid(uuid);
     let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 4096 };
     let created = world.apply_meta(Command::Meta(command(vec![new])));
     let Outcome::ChannelsCreated(created) = created else { panic!("{created:?}") };
@@ -41,6 +42,7 @@ fn a_log_begins_where_the_one_of_the_previous_generation_ended() {
     world.apply(plain(first.generation.get(), 100, 1));
     world.apply(set(first, "billing", 40));
     delete(&mut world, first);
+
     // An empty generation in between changes nothing.
     let empty = create(&mut world, MetaCommand::create, 2);
     delete(&mut world, empty);
@@ -56,6 +58,7 @@ fn a_log_begins_where_the_one_of_the_previous_generation_ended() {
             world.checkpoint();
         }
     }
+
     assert_eq!(offsets(&world.apply(plain(next.generation.get(), 2, 3))), (100, 101, false));
     world.crash_and_replay(Crash::LoseUnsynced);
     let reader = world.machines.readers().reader(next).unwrap();

@@ -43,6 +43,7 @@ fn each_partition_continues_also_after_a_generation_that_did_not_have_it() {
     let mut catalogue = catalogue();
     let first = created(&mut catalogue, "orders", 3);
     end_at(&mut catalogue, first, &[100, 7, 9]);
+
     let second = created(&mut catalogue, "orders", 1);
     assert_eq!(begins(&catalogue, "orders", 1), [100]);
     opened(&mut catalogue, second);
@@ -58,6 +59,7 @@ fn a_start_offset_is_bounded_and_a_refusal_keeps_the_ends() {
     let mut catalogue = catalogue();
     let first = created(&mut catalogue, "orders", 1);
     end_at(&mut catalogue, first, &[100]);
+
     let create_at = |start| MetaCommand::CreateChannels {
         start: ChannelStart::At(start),
         settings: Settings::new(),
@@ -66,6 +68,7 @@ fn a_start_offset_is_bounded_and_a_refusal_keeps_the_ends() {
     let before = catalogue.clone();
     let asked = START_OFFSET_MAX.plus(1);
     let refused = Refusal::StartOffsetOutOfRange { asked, max: START_OFFSET_MAX };
+
     assert_eq!(catalogue.apply(create_at(asked)), Outcome::ChannelsCreated(vec![Err(refused)]));
     assert_eq!(catalogue, before);
     catalogue.apply(create_at(START_OFFSET_MAX));
@@ -78,6 +81,7 @@ fn golden() -> Catalogue {
         let generation = created(&mut catalogue, name, 1);
         end_at(&mut catalogue, generation, &[offset]);
     }
+
     catalogue.apply(MetaCommand::CreateChannels {
         start: ChannelStart::Continue,
         settings: [(Setting::TimestampType, LOG_APPEND_TIME)].into(),
@@ -86,9 +90,11 @@ fn golden() -> Catalogue {
     catalogue.apply(set_user("alice"));
     catalogue.apply(allow("user:alice", "read,write", "channel:orders-*"));
     catalogue.apply(allow("client:*", "describe", "cluster"));
+
     let set = [(Setting::RetentionMs, 604_800_000)].into();
     let change = MetaCommand::ChangeDefaults { prefix: "logs.".to_owned(), set, reset: Vec::new() };
     assert_eq!(catalogue.apply(change), Outcome::Noted);
+
     let begin =
         |(offset, chain)| Beginning { offset: Offset(offset), chain: tidelog_wire::ids::Chain(chain) };
     let restored = MetaCommand::CreateChannels {

@@ -24,15 +24,18 @@ struct Copied {
 fn source(world: &mut World, counts: &[i32]) -> Vec<Copied> {
     world.apply(open(1));
     let mut copied = Vec::new();
-    let (mut base, mut before) = (Offset(0), Chain(0));
+    let mut base = Offset(0);
+    let mut before = Chain(0);
     for (sequence, count) in (0..).zip(counts) {
         // Each batch has a producer that the target never learns.
         let command = append(1, 7 + i64::from(sequence), 0, 0, *count);
         let Command::Append { batch, .. } = command.clone() else { panic!() };
         let Outcome::Appended { last_offset, chain, .. } = world.apply(command) else { panic!() };
         copied.push(Copied { base, before, batch });
-        (base, before) = (last_offset.plus(1), chain);
+        base = last_offset.plus(1);
+        before = chain;
     }
+
     copied.remove(0);
     copied
 }
@@ -46,6 +49,7 @@ fn restore(world: &mut World, first: &Copied) -> LogId {
         replicas: None,
         segment_bytes: 4096,
     };
+
     let begins = vec![Beginning { offset: first.base, chain: first.before }];
     let start = ChannelStart::Restored { begins, epoch_base: 0 };
     let command = MetaCommand::CreateChannels { channels: vec![channel], settings: Settings::new(), start };
@@ -55,7 +59,9 @@ fn restore(world: &mut World, first: &Copied) -> LogId {
 }
 
 fn copy(log: LogId, Copied { base, before, batch }: &Copied) -> Command {
-    let (base, chain, batch) = (*base, *before, batch.clone());
+    let base = *base;
+    let chain = *before;
+    let batch = batch.clone();
     Command::Copy { log, append_time: TimestampMs(9), base, chain, after: None, batch }
 }
 
@@ -66,21 +72,26 @@ fn a_restored_log_has_the_offsets_and_chains_of_its_source() {
     // The generations of the source and of other channels must not collide.
     let batches = source(&mut world, &[5, 3, 4, 2]);
     for uuid in [1, 2] {
-        let (name, uuid) = (format!("other-{uuid}"), ChannelUuid(uuid));
+        let name = format!("other-{uuid}");
+        let uuid = ChannelUuid(uuid);
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 4096 };
         world.apply_meta(Command::Meta(MetaCommand::create(vec![new])));
     }
+
     let target = restore(&mut world, &batches[0]);
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
         world.crash_and_replay(crash);
         let reader = world.machines.readers().reader(target).unwrap();
         assert_eq!((reader.start(), reader.end()), (Offset(5), Offset(5)), "{crash:?}");
     }
+
     for batch in &batches {
         world.apply(copy(target, batch));
         world.crash_and_replay(Crash::LoseUnsynced);
     }
-    let (from, to) = (world.reader(1), world.machines.readers().reader(target).unwrap());
+
+    let from = world.reader(1);
+    let to = world.machines.readers().reader(target).unwrap();
     assert_eq!(to.end(), Offset(14));
     for offset in [5, 8, 12, 14] {
         assert_eq!(to.chain_at(Offset(offset)).unwrap(), from.chain_at(Offset(offset)).unwrap());
@@ -100,12 +111,14 @@ fn a_repeated_or_misplaced_copy_changes_nothing() {
         replicas: None,
         segment_bytes: 4096,
     };
+
     world.apply_meta(Command::Meta(MetaCommand::create(vec![create(1)])));
     let target = restore(&mut world, &batches[0]);
     let early = world.apply(copy(target, &batches[1]));
     assert!(matches!(early, Outcome::Refused(Refusal::OtherHistory { end: Offset(5), .. })), "{early:?}");
     assert_eq!(offsets(&world.apply(copy(target, &batches[0]))), (5, 7, false));
     assert_eq!(offsets(&world.apply(copy(target, &batches[0]))), (5, 7, true), "the answer was lost");
+
     world.apply(plain(target.generation.get(), 1, 1));
     let after = world.apply(copy(target, &batches[1]));
     assert!(matches!(after, Outcome::Refused(Refusal::OtherHistory { end: Offset(9), .. })), "{after:?}");

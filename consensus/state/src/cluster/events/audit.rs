@@ -55,6 +55,7 @@ impl Catalogue {
             }
             _ => return,
         };
+
         let (Some(text), Cause { node, time, actor, reason, address }) = (text, cause) else { return };
         let text = text + &reason.map(|reason| format!(", because {reason}")).unwrap_or_default();
         let further =
@@ -87,6 +88,7 @@ impl Change<'_> {
             }
             _ => return Vec::new(),
         };
+
         let mut texts: Vec<String> = Vec::new();
         for name in items.into_iter().filter(|item| !text.contains(item)) {
             match texts.last_mut().filter(|last| last.len() + ", ".len() + name.len() <= EVENT_TEXT_BYTES_MAX)
@@ -139,13 +141,17 @@ impl Change<'_> {
     }
 
     pub(super) fn channel(&self, generation: Generation) -> Option<String> {
-        let (before, after) = (self.before.channel_of(generation)?, self.after.channel_of(generation)?);
-        let (name, from, to) = (quoted(&after.name), before.partitions(), after.partitions());
+        let before = self.before.channel_of(generation)?;
+        let after = self.after.channel_of(generation)?;
+        let name = quoted(&after.name);
+        let from = before.partitions();
+        let to = after.partitions();
         if from != to {
             return Some(format!("raised the partitions of channel {name} from {from} to {to}"));
         }
         if self.before.replication(before) != self.after.replication(after) {
-            let (from, to) = (self.before.copies(before), self.after.copies(after));
+            let from = self.before.copies(before);
+            let to = self.after.copies(after);
             return Some(format!("changed the replicas of channel {name} from {from} to {to}"));
         }
         Some(format!("configured channel {name}: {}", differences(&before.settings, &after.settings)?))
@@ -197,7 +203,8 @@ impl Change<'_> {
                 let of = |catalogue: &Catalogue| catalogue.acls.get(&rule.key()).cloned();
                 let now =
                     of(self.after).map_or_else(|| "nothing".to_owned(), |all| Operation::list_text(&all));
-                let (principal, resource) = (clients_of(rule), quoted(&rule.resource.to_string()));
+                let principal = clients_of(rule);
+                let resource = quoted(&rule.resource.to_string());
                 let noun = if rule.effect == Effect::Deny { "denial" } else { "rule" };
                 (of(self.before) != of(self.after)).then(|| {
                     format!("mirror {} set the {noun} for {principal} on {resource} to {now}", quoted(mirror))
@@ -210,7 +217,8 @@ impl Change<'_> {
 
     fn quota(&self, entity: &Entity) -> Option<String> {
         let of = |catalogue: &Catalogue| catalogue.quotas.get(entity).copied().unwrap_or_default();
-        let (before, after) = (of(self.before), of(self.after));
+        let before = of(self.before);
+        let after = of(self.after);
         let describe = |direction: Direction| match after.of(direction) {
             rate if rate == before.of(direction) => None,
             Some(rate) => Some(format!("{}={rate}", direction.key())),
@@ -229,7 +237,8 @@ impl Change<'_> {
         let of = |catalogue: &Catalogue| catalogue.acls.get(&key).cloned().unwrap_or_default();
         let changed: Vec<_> =
             of(self.before).symmetric_difference(&of(self.after)).map(|one| one.name()).collect();
-        let (principal, resource) = (clients_of(rule), quoted(&rule.resource.to_string()));
+        let principal = clients_of(rule);
+        let resource = quoted(&rule.resource.to_string());
         (!changed.is_empty())
             .then(|| format!("{verb} {} on {resource} {direction} {principal}", changed.join(", ")))
     }

@@ -125,7 +125,8 @@ pub fn quoted(name: &str) -> String {
 /// `a, b, c and 7 more`: as many items as fit into half of an event's text.
 #[must_use]
 pub fn listed(items: impl ExactSizeIterator<Item = String>) -> String {
-    let (mut left, mut list) = (items.len(), String::new());
+    let mut left = items.len();
+    let mut list = String::new();
     for item in items {
         if !list.is_empty() {
             if list.len() + item.len() > EVENT_TEXT_BYTES_MAX / 2 {

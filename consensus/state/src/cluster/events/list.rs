@@ -58,6 +58,7 @@ impl OfKind {
         if matches!(eviction, Eviction::Oldest) {
             return older.next();
         }
+
         // The space that each actor takes, and its oldest event. A short event counts as its part of the limit of events.
         let mut actors: BTreeMap<Option<&str>, (usize, u64)> = BTreeMap::new();
         for event in older {
@@ -84,6 +85,7 @@ impl Events {
         let event = Event { number, actor, text: one_line(&event.text, EVENT_TEXT_BYTES_MAX), ..event };
         let of_kind = self.kinds.entry(event.kind).or_default();
         of_kind.insert(event.clone());
+
         while of_kind.is_too_large()
             && let Some((oldest, bytes)) =
                 of_kind.next_to_drop(eviction).map(|old| (old.number, bytes_of(old)))
@@ -123,13 +125,15 @@ impl Field for Events {
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let (mut events, mut last) = (Self::default(), 0);
+        let mut events = Self::default();
+        let mut last = 0;
         for event in from.list::<Event>(field, EVENTS_MAX)? {
             if event.number <= std::mem::replace(&mut last, event.number) {
                 return Err(MalformedField { field, problem: "not in ascending order" });
             }
             events.kinds.entry(event.kind).or_default().insert(event);
         }
+
         if events.kinds.values().any(OfKind::is_too_large) {
             return Err(MalformedField { field, problem: "more of one kind than are allowed" });
         }

@@ -57,12 +57,14 @@ impl Losses {
         if self.keys.contains_key(&key) {
             return false;
         }
+
         let number = self.list.last().map_or(0, |(last, _)| *last).saturating_add(1);
         if self.keys.size() >= KEYS_MAX
             && let Some((oldest, _)) = self.keys.iter().min_by_key(|(_, number)| **number)
         {
             self.keys = self.keys.remove(oldest);
         }
+
         self.keys.insert_mut(key.clone(), number);
         let text = one_line(text, EVENT_TEXT_BYTES_MAX);
         self.list.insert_mut(
@@ -80,14 +82,18 @@ impl Losses {
             self.list.remove_mut(&number);
             return;
         }
+
         let oldest: Vec<Loss> = self.list.values().take(2).cloned().collect();
         let Ok([older, newer]) = <[Loss; 2]>::try_from(oldest) else { return };
         self.list.remove_mut(&older.number);
+
         let text = format!(
             "several losses that nobody has acknowledged, with the numbers {} to {}; `tidelog events` lists them",
             older.first, newer.number
         );
-        let (first, time, affected) = (older.first, older.time, merged(older.affected, &newer.affected));
+        let first = older.first;
+        let time = older.time;
+        let affected = merged(older.affected, &newer.affected);
         self.list.insert_mut(newer.number, Loss { first, time, text, affected, ..newer });
     }
 }
@@ -109,6 +115,7 @@ fn merged(mut all: Affected, more: &Affected) -> Affected {
         all.partition_count = all.partition_count.saturating_sub(twice);
         all.channel_count = all.channel_count.saturating_sub(1);
     }
+
     all.channels.sort_by(|one, other| one.name.cmp(&other.name));
     all.channels.truncate(AFFECTED_LISTED_MAX);
     all
@@ -127,6 +134,7 @@ impl Field for Losses {
         if !list.is_sorted_by(|before, after| before.number < after.number) {
             return Err(MalformedField { field, problem: "not in ascending order" });
         }
+
         let list = list.into_iter().map(|loss| (loss.number, loss)).collect();
         Ok(Self { list, keys: from.map("loss_keys", KEYS_MAX)?.into_iter().collect() })
     }

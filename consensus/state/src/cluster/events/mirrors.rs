@@ -48,8 +48,8 @@ impl Change<'_> {
     fn mirror(&self, name: &str, change: &MirrorChange) -> Option<String> {
         let mirror = format!("mirror {}", quoted(name));
         let is_changed = || self.before.mirror(name) != self.after.mirror(name);
-        let (joined, left) =
-            (|| only_in(self.after, self.before, name), || only_in(self.before, self.after, name));
+        let joined = || only_in(self.after, self.before, name);
+        let left = || only_in(self.before, self.after, name);
         match change {
             MirrorChange::Create { spec, .. } => {
                 let verb = if self.before.mirror(name).is_some() { "changed" } else { "created" };
@@ -92,6 +92,7 @@ impl Change<'_> {
                     .map(|(channel, _)| channel)
                     .filter(is_new)
                     .map(|channel| &channel.name);
+
                 let unknown =
                     self.after.mirror(name)?.left_behind.difference(&self.before.mirror(name)?.left_behind);
                 let topics: Vec<String> = known.chain(unknown).map(|topic| quoted(topic)).collect();

@@ -44,10 +44,12 @@ impl Catalogue {
         first: u64,
         notes: Vec<Note>,
     ) -> Result<Outcome, Refusal> {
-        let (node, start) = (sender.node, (sender.incarnation, sender.boot_epoch));
+        let node = sender.node;
+        let start = (sender.incarnation, sender.boot_epoch);
         if self.node(node).is_none_or(|record| (record.incarnation, record.boot_epoch) != start) {
             return Err(Refusal::UnknownNode { node });
         }
+
         let known = self.events.senders.get(&node).filter(|(known, _)| *known == start);
         let next = known.map_or(0, |(_, next)| *next);
         self.events.senders.insert(node, (start, next.max(first.saturating_add(wide(notes.len())))));
@@ -73,6 +75,7 @@ impl Catalogue {
             }
             Topic::Verified { log, failed } => (EventKind::Drill, None, self.clear_drill(log, failed)),
         };
+
         let event = Event { number: 0, time, node, kind, actor, text };
         if event.actor.is_some() || address.is_some() {
             self.record_change(event, address.as_ref(), Vec::new());
@@ -114,6 +117,7 @@ impl Catalogue {
                 named.entry(name).or_default().insert(log.partition.get());
             }
         }
+
         let channel = |(name, partitions): (&&str, &BTreeSet<u32>)| AffectedChannel {
             name: (*name).to_owned(),
             partition_count: wide(partitions.len()),

@@ -67,6 +67,7 @@ fn no_note_counts_twice_however_late_it_is_repeated() {
     let mut catalogue = started();
     let first = notes(5, 0, &[leader("a"), leader("b")]);
     assert_eq!(catalogue.apply(first.clone()), Outcome::Recorded);
+
     let mut catalogue = restarted(&catalogue);
     catalogue.apply(notes(5, 0, &[leader("a"), leader("b"), leader("c")]));
     catalogue.apply(first.clone());
@@ -75,6 +76,7 @@ fn no_note_counts_twice_however_late_it_is_repeated() {
         matches!(catalogue.apply(notes(6, 0, &[leader("d")])), Outcome::Refused(_)),
         "not registered yet"
     );
+
     catalogue.apply(node(6, 0x1122));
     catalogue.apply(notes(6, 0, &[leader("d")]));
     catalogue.apply(first);
@@ -88,6 +90,7 @@ fn a_storm_of_one_kind_pushes_out_only_its_own_events_and_copies_none() {
     for number in 0..1500 {
         catalogue.apply(notes(5, number, &[leader("leads")]));
     }
+
     let numbers = |catalogue: &Catalogue, after| {
         let (events, dropped) = catalogue.events(after, 2);
         (events.iter().map(|event| event.number).collect::<Vec<_>>(), dropped)
@@ -96,10 +99,12 @@ fn a_storm_of_one_kind_pushes_out_only_its_own_events_and_copies_none() {
     assert_eq!(numbers(&catalogue, None), (vec![1500, 1501], 0));
     assert_eq!(numbers(&catalogue, Some(u64::MAX)), (vec![], 0));
 
-    let (published, long) = (catalogue.clone(), "x".repeat(5000));
+    let published = catalogue.clone();
+    let long = "x".repeat(5000);
     for number in 1500..1700 {
         catalogue.apply(notes(5, number, &[leader(&long)]));
     }
+
     let address = |catalogue: &Catalogue| catalogue.events.after(0, 1)[0].text.as_ptr();
     assert_eq!(address(&catalogue), address(&published));
     assert_eq!(texts(&restarted(&catalogue)).len(), 1 + EVENT_BYTES_PER_KIND_MAX / 1024);
@@ -107,7 +112,8 @@ fn a_storm_of_one_kind_pushes_out_only_its_own_events_and_copies_none() {
 
 #[test]
 fn a_change_is_one_event_unless_it_is_refused_or_repeated() {
-    let (mut catalogue, generation) = (started(), ORDERS.generation);
+    let mut catalogue = started();
+    let generation = ORDERS.generation;
     let settings = |set: Settings, reset| MetaCommand::ChangeChannel {
         generation,
         change: ChannelChange::Settings { set, reset },
@@ -121,10 +127,12 @@ fn a_change_is_one_event_unless_it_is_refused_or_repeated() {
         set_user("bob"),
         MetaCommand::DrainNode { node: NodeId(2) },
     ];
+
     for command in commands.map(by_ann) {
         catalogue.apply(command.clone());
         catalogue.apply(command);
     }
+
     let expected = [
         "created 2 channels (`a`, `b`)",
         "configured channel `orders`: retention.ms=60000",
@@ -138,7 +146,8 @@ fn a_change_is_one_event_unless_it_is_refused_or_repeated() {
 
 #[test]
 fn the_limit_merges_open_losses_and_no_key_comes_back() {
-    let (mut catalogue, max) = (started(), wide(LOSSES_MAX));
+    let mut catalogue = started();
+    let max = wide(LOSSES_MAX);
     for number in 0..max + 3 {
         catalogue.apply(notes(
             5,
@@ -149,6 +158,7 @@ fn the_limit_merges_open_losses_and_no_key_comes_back() {
             catalogue.apply(MetaCommand::AcknowledgeLoss { number: 10 });
         }
     }
+
     let oldest = catalogue.losses().next().unwrap();
     assert_eq!(
         (oldest.first, oldest.number, oldest.affected.to_string()),
@@ -171,6 +181,7 @@ fn a_failed_drill_stays_until_that_failure_is_verified_or_its_channel_is_deleted
         |catalogue: &Catalogue| catalogue.failed_drills().next().map(|(_, drill)| drill.records.clone());
     catalogue.apply(notes(5, 0, &[failed(5, 8), failed(0, 2), verified(TimestampMs(999))]));
     assert_eq!(records(&restarted(&catalogue)), Some(Offset(0)..Offset(8)));
+
     catalogue.apply(notes(5, 3, &[verified(TIME)]));
     assert_eq!(records(&catalogue), None);
     catalogue.apply(notes(5, 4, &[failed(5, 8)]));
@@ -180,13 +191,14 @@ fn a_failed_drill_stays_until_that_failure_is_verified_or_its_channel_is_deleted
 
 #[test]
 fn format_1_bytes_of_events_losses_and_drills_never_change() {
-    let (mut catalogue, golden) =
-        (started(), include_bytes!("../../../testdata/format-1/catalogue-events.bin"));
+    let mut catalogue = started();
+    let golden = include_bytes!("../../../testdata/format-1/catalogue-events.bin");
     // Five empty lists end a catalogue without events.
     let before = catalogue.encode().len() - 5 * 4;
     let failed = (Topic::DrillFailed { log: ORDERS, records: Offset(5)..Offset(8) }, "failed");
     catalogue.apply(notes(5, 0, &[leader("leads"), loss(&catalogue, "key", 0), failed]));
     catalogue.apply(by_ann(MetaCommand::AcknowledgeLoss { number: 1 }));
+
     let bytes = restarted(&catalogue).encode();
     assert_eq!(bytes[before..], golden[..]);
     for at in before..bytes.len() {

@@ -47,7 +47,9 @@ fn inherited(catalogue: &Catalogue) -> Values {
 
 #[test]
 fn a_shared_section_follows_the_last_file_that_had_it() {
-    let (mut catalogue, old, new) = (three_nodes(), archive("s3://old"), archive("s3://new"));
+    let mut catalogue = three_nodes();
+    let old = archive("s3://old");
+    let new = archive("s3://new");
     share(&mut catalogue, 1, &old);
     share(&mut catalogue, 2, &old);
     share(&mut catalogue, 3, &Values::new());
@@ -71,7 +73,8 @@ fn a_shared_section_follows_the_last_file_that_had_it() {
 
 #[test]
 fn a_shared_section_outlasts_the_nodes_that_gave_it() {
-    let (mut catalogue, url) = (three_nodes(), archive("s3://logs"));
+    let mut catalogue = three_nodes();
+    let url = archive("s3://logs");
     share(&mut catalogue, 1, &url);
     give_directory(&mut catalogue, 0, 9);
     share(&mut catalogue, 9, &Values::new());
@@ -85,7 +88,9 @@ fn a_shared_section_outlasts_the_nodes_that_gave_it() {
 #[test]
 fn the_section_of_a_removed_node_ends_when_no_member_uses_it() {
     for is_removed_first in [false, true] {
-        let (mut catalogue, old, new) = (three_nodes(), archive("s3://old"), archive("s3://new"));
+        let mut catalogue = three_nodes();
+        let old = archive("s3://old");
+        let new = archive("s3://new");
         let remove = |catalogue: &mut Catalogue| {
             catalogue.nodes.get_mut(&NodeId(0)).unwrap().state = NodeState::Removed;
         };
@@ -93,6 +98,7 @@ fn the_section_of_a_removed_node_ends_when_no_member_uses_it() {
         if is_removed_first {
             remove(&mut catalogue);
         }
+
         share(&mut catalogue, 2, &new);
         assert_eq!(inherited(&catalogue), old, "the third node uses it");
         share(&mut catalogue, 3, &new);
@@ -107,11 +113,13 @@ fn the_section_of_a_removed_node_ends_when_no_member_uses_it() {
 
 #[test]
 fn values_take_effect_only_at_the_end_of_their_own_trial() {
-    let (mut catalogue, stale) = (three_nodes(), Outcome::Refused(Refusal::StaleSettings));
+    let mut catalogue = three_nodes();
+    let stale = Outcome::Refused(Refusal::StaleSettings);
     let set = |token| Set { token, values: archive("s3://set") };
     begin(&mut catalogue, 1);
     begin(&mut catalogue, 2);
     assert_eq!(change(&mut catalogue, set(1)), stale, "another trial has begun");
+
     change(&mut catalogue, CancelTrial { token: 2 });
     assert_eq!(change(&mut catalogue, BeginTrial { token: 2, revision: 1 }), stale, "a late repetition");
     assert_eq!(change(&mut catalogue, set(2)), stale, "it is cancelled");
@@ -123,6 +131,7 @@ fn values_take_effect_only_at_the_end_of_their_own_trial() {
     for _ in 0..2 {
         assert_eq!(change(&mut catalogue, set(4)), Outcome::Noted);
     }
+
     let settings = catalogue.cluster_settings();
     assert_eq!((settings.trial(), settings.previous()), (None, Some(&Values::new())));
     assert_eq!(settings.over_file(&archive("s3://file"), settings.set()), archive("s3://set"));

@@ -8,7 +8,8 @@ use crate::cluster::events::{Cause, Note, Sender, Topic, listed, one_line, quote
 use crate::command::meta::Proposer;
 
 pub(super) fn cause() -> Cause {
-    let (actor, reason) = (Some("user:ann".to_owned()), Some("why".to_owned()));
+    let actor = Some("user:ann".to_owned());
+    let reason = Some("why".to_owned());
     Cause { node: NodeId(2), time: TimestampMs(1000), actor, reason, address: None }
 }
 
@@ -22,6 +23,7 @@ pub(super) fn golden() -> Vec<Golden> {
         (Topic::DrillFailed { log: log(), records: Offset(5)..Offset(8) }, "c"),
         (Topic::Verified { log: log(), failed: TimestampMs(900) }, "d"),
     ];
+
     let notes = notes.map(|(topic, text)| Note::new(TimestampMs(1000), topic, text)).into();
     vec![
         case!("record-notes", Command::Meta(MetaCommand::Record { sender, first: 3, notes })),

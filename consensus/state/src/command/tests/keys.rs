@@ -6,12 +6,13 @@ use super::*;
 use crate::keys::{KeyChange, LogKey};
 
 pub(super) fn golden() -> Vec<Golden> {
-    let (master, key) = (MasterKeyId(1), KeyId(10));
+    let master = MasterKeyId(1);
+    let key = KeyId(10);
     let log = LogId { generation: Generation(4), partition: Partition(1) };
     let keys = vec![(log.generation, WrappedKey { id: key, number: 0, master, sealed: [7; 72] })];
     let meta = |change| Command::Meta(MetaCommand::ChangeKeys(change));
-    let (command, report) =
-        (LogCommand::UseKey { key, replaces: Some(KeyId(9)) }, LogKey { key, plain_end: Offset(3) });
+    let command = LogCommand::UseKey { key, replaces: Some(KeyId(9)) };
+    let report = LogKey { key, plain_end: Offset(3) };
     vec![
         case!("format-2", "use-master-key", meta(KeyChange::Use { master, revision: 2 })),
         case!("format-2", "add-keys", meta(KeyChange::Add { revision: 2, keys: keys.clone() })),

@@ -5,10 +5,15 @@ use crate::mirrors::{CopyNote, Fetched, Halt, LogMode, LogsCommand, ModeChange};
 
 pub(super) fn golden() -> Vec<Golden> {
     let log = LogId { generation: Generation(4), partition: Partition(1) };
-    let (end, source_end, complete_at) = (Offset(70), Offset(77), Some(TimestampMs(1_000)));
-    let (chain, start, gap_to) = (Chain(3), Offset(10), Offset(75));
+    let end = Offset(70);
+    let source_end = Offset(77);
+    let complete_at = Some(TimestampMs(1_000));
+    let chain = Chain(3);
+    let start = Offset(10);
+    let gap_to = Offset(75);
     let copy = Box::new(Fetched { end, chain, start, gap_to, source_end, complete_at, is_unproven: true });
-    let (append_time, batches) = (TimestampMs(2_000), Bytes::from_static(b"batches"));
+    let append_time = TimestampMs(2_000);
+    let batches = Bytes::from_static(b"batches");
     let change = |mode| ModeChange { log, revision: 9, mode, epoch_base: 100, gap: Some(1_000), source_end };
     let changes = [LogMode::Writable, LogMode::ReadOnly, LogMode::Mirrored].map(change).into();
     let notes = [
@@ -18,6 +23,7 @@ pub(super) fn golden() -> Vec<Golden> {
         CopyNote::Unproven,
         CopyNote::Proven { end },
     ];
+
     let notes = notes.map(|note| (log, note)).into();
     vec![
         case!("format-2", "mirror-batches", Command::Mirror { log, append_time, copy, batches }),

@@ -7,8 +7,12 @@ use crate::machine::catalogue::tests::creation;
 use crate::mirrors::{AdoptedChannel, Cutover, MirrorChange, MirroredChannel, ModeReport, PromotedChannel};
 
 pub(super) fn golden() -> Vec<Golden> {
-    let (generation, topic, epoch_base, end) = (Generation(41), ChannelUuid(7), 100, Offset(70));
-    let (names, cluster_id) = (|| vec!["a".to_owned()], || "c".to_owned());
+    let generation = Generation(41);
+    let topic = ChannelUuid(7);
+    let epoch_base = 100;
+    let end = Offset(70);
+    let names = || vec!["a".to_owned()];
+    let cluster_id = || "c".to_owned();
     let spec = Box::new(MirrorSpec { topics: names(), groups: Vec::new(), acls: true, rate: Some(9) });
     let adopted = vec![AdoptedChannel { generation, revision: 3, topic, epoch_base }];
     let create = MirrorChange::Create { spec, cluster_id: cluster_id(), paused: false, adopted };
@@ -32,6 +36,7 @@ pub(super) fn golden() -> Vec<Golden> {
         aborted: 1,
         complete_at: None,
     };
+
     let reports = vec![ModeReport { log: log(), revision: 3, cutover: Some(cutover) }];
     let of = |change| {
         Command::Meta(MetaCommand::ChangeMirror { name: "old".to_owned(), id: 2, change: Box::new(change) })

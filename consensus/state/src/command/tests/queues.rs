@@ -21,12 +21,14 @@ fn change(time: TimestampMs) -> QueueChange {
             copy: Some((log(), Offset(7))),
         })
     };
+
     let dead = DeadLetter {
         deliveries: 5,
         failure: Failure::Released,
         letter: Some((log(), Offset(8))),
         has_copy: true,
     };
+
     let report = FailureReport { message: "m".to_owned(), exit_code: Some(65), output: "o".to_owned() };
     QueueChange {
         revision: RaftIndex(40),
@@ -71,8 +73,10 @@ fn change(time: TimestampMs) -> QueueChange {
 }
 
 pub(super) fn golden() -> Vec<Golden> {
-    let (queue, time) = (QueueId(6), TimestampMs(1_000));
-    let (key, change) = (QueueKey { log: log(), queue }, change(time));
+    let queue = QueueId(6);
+    let time = TimestampMs(1_000);
+    let key = QueueKey { log: log(), queue };
+    let change = change(time);
     let restore = QueueCommand::Restore { key, change: Box::new(change.clone()) };
     let opening = Opening { unseen: Offset(3)..Offset(20), goal_sum: 8 };
     let open =
@@ -80,6 +84,7 @@ pub(super) fn golden() -> Vec<Golden> {
     let group = |change| Command::Meta(MetaCommand::ChangeShareGroup { name: "mail".to_owned(), change });
     let changes = [("a".to_owned(), None), ("b".to_owned(), Some("c".to_owned()))].into();
     let channel = || "jobs".to_owned();
+
     vec![
         case!("format-2", "open-queues", Command::Queues(open)),
         case!(
@@ -123,6 +128,7 @@ fn queues_and_their_settings_wait_for_apply_version_2() {
         defaults([(Setting::RetentionFinished, 1)].into(), Vec::new()),
         defaults(Settings::new(), vec![Setting::DeadLetterGroups]),
     ];
+
     for command in golden().into_iter().map(|(_, _, command)| command).chain(others) {
         assert_eq!(command.since(), 2, "{command:?}");
     }

@@ -22,7 +22,8 @@ pub(super) fn golden() -> Vec<Golden> {
     };
     let set = vec![(log(), ConsumerOffset { leader_epoch: ConsumerOffset::COPIED, ..offset.clone() })];
     let copy = ConsumerCommand::Copy { name: "billing".to_owned(), claim: 7, set, remove: Vec::new() };
-    let (name, set) = ("billing".to_owned(), vec![(log(), offset)]);
+    let name = "billing".to_owned();
+    let set = vec![(log(), offset)];
     let command = ConsumerCommand::Stage { name, claim: 7, permit: permit.clone(), set };
     let finish = TransactionCommand::Finish(permit.transaction.decision(Committed, TIME));
     let copied =
@@ -40,6 +41,7 @@ pub(super) fn golden() -> Vec<Golden> {
         resumes: Some(true),
         batch,
     };
+
     let acl = Acl::allow(
         "user:alice".parse().unwrap(),
         "transaction:billing-*".parse().unwrap(),
@@ -61,6 +63,7 @@ pub(super) fn golden() -> Vec<Golden> {
             Command::Meta(MetaCommand::ChangeAccess(AccessChange::Allow(acl)))
         ),
     ];
+
     let archive = Command::Meta(MetaCommand::UseArchive { url: "file:///a".to_owned() });
     let name = Command::Meta(MetaCommand::NameCluster { name: "prod".parse().unwrap(), only_first: true });
     [
@@ -76,7 +79,10 @@ pub(super) fn golden() -> Vec<Golden> {
 }
 
 fn golden_of_keys() -> Vec<Golden> {
-    let (log, owner, key, batch) = (log(), BOB, key(7), Bytes::from_static(b"a batch as it came"));
+    let log = log();
+    let owner = BOB;
+    let key = key(7);
+    let batch = Bytes::from_static(b"a batch as it came");
     vec![
         case!("format-2", "append-once", Command::AppendOnce { log, append_time: TIME, owner, key, batch }),
         case!("format-2", "reserve-key", Command::ReserveKey { log, owner, key }),
@@ -85,13 +91,16 @@ fn golden_of_keys() -> Vec<Golden> {
 }
 
 fn golden_of_balance() -> Vec<Golden> {
-    let (group, replica, node) = (GroupId(2), ReplicaId(7), NodeId(4));
+    let group = GroupId(2);
+    let replica = ReplicaId(7);
+    let node = NodeId(4);
     let change = |change| Command::Meta(MetaCommand::ChangeBalance(change));
     let of_group = MetaCommand::SetReplication { group, copies: 1, staying: [replica].into() };
     let of_channel = MetaCommand::ChangeChannel {
         generation: Generation(41),
         change: ChannelChange::Replicas { count: 5 },
     };
+
     vec![
         case!("format-2", "pause-balance", change(BalanceChange::Pause { paused: true })),
         case!(
@@ -118,8 +127,8 @@ fn golden_of_balance() -> Vec<Golden> {
 
 fn golden_of_splits() -> Vec<Golden> {
     let logs = [LogId { generation: Generation(7), partition: Partition(1) }].into();
-    let (group, plan) =
-        (GroupId(2), SplitPlan { child: GroupId(5), replication: Replication::Fixed(3), logs });
+    let group = GroupId(2);
+    let plan = SplitPlan { child: GroupId(5), replication: Replication::Fixed(3), logs };
     let entry = EntryId { index: RaftIndex(40), term: Term(2) };
     let split = Split { plan: plan.clone(), entry, voters: [(ReplicaId(1), NodeId(0))].into() };
     vec![
@@ -139,7 +148,10 @@ fn golden_of_quotas() -> Vec<Golden> {
 }
 
 fn golden_of_coordinators() -> Vec<Golden> {
-    let (id, producer, spare, time) = (|| "billing-1".to_owned(), run(7, 3), Some(ProducerId(99)), TIME);
+    let id = || "billing-1".to_owned();
+    let producer = run(7, 3);
+    let spare = Some(ProducerId(99));
+    let time = TIME;
     let joined =
         Joined { logs: [(log(), GroupId(2))].into(), consumers: [("billing".to_owned(), GroupId(3))].into() };
     let owner = Some(Principal::User("bob".to_owned()));
@@ -147,6 +159,7 @@ fn golden_of_coordinators() -> Vec<Golden> {
         TransactionCommand::Init { id: id(), owner, named: Some(producer), timeout_ms: 60_000, spare, time };
     let end = |end, rule, spare| TransactionCommand::End { id: id(), producer, end, rule, spare, time };
     let entry = Command::Transactions;
+
     vec![
         case!("format-2", "init-transactions", entry(init)),
         case!(

@@ -36,9 +36,11 @@ fn a_command_has_the_apply_version_of_its_newest_setting() {
             37..=40 => 2,
             _ => 3,
         };
-        let (old, new) = (Settings::from([(Setting::RetentionMs, 1)]), Settings::from([(setting, 1)]));
+        let old = Settings::from([(Setting::RetentionMs, 1)]);
+        let new = Settings::from([(setting, 1)]);
         let start = ChannelStart::Continue;
         let create = MetaCommand::CreateChannels { channels: Vec::new(), settings: new.clone(), start };
+
         assert_eq!(create.since(), version, "{setting:?}");
         for (set, reset) in [(new, vec![Setting::RetentionMs]), (old, vec![setting])] {
             let change = ChannelChange::Settings { set: set.clone(), reset: reset.clone() };

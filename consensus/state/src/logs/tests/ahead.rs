@@ -61,6 +61,7 @@ fn expect_after(what: &str, applied: &[Command], commands: &[Command], expected:
     for command in applied {
         assert_eq!(world.apply(command.clone()), other.apply(command.clone()));
     }
+
     assert_eq!(write_ahead(&mut world, commands), expected, "{what}");
     assert_ne!(world.state_bytes().1, other.state_bytes().1, "{what}: the file has the frames");
     assert_eq!(world.state_bytes().0, other.state_bytes().0, "{what}: no checkpoint has them");
@@ -132,6 +133,7 @@ fn writing_ahead_needs_apply_version_2_another_voter_and_a_checkpoint_with_the_l
         if has_checkpoint {
             world.checkpoint();
         }
+
         let before = world.state_bytes();
         assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]).len(), references, "{what}");
         assert_eq!(world.state_bytes() == before, references == 0, "{what}");
@@ -156,9 +158,11 @@ fn a_new_segment_is_written_ahead_and_stays_until_both_checkpoints_cover_its_ref
     for command in [of_log(1, LogCommand::EndSegment { base: Offset(0) }), plain(1, 1, 9)] {
         world.apply(command);
     }
+
     assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]), [0]);
     world.apply(plain(1, 1, 9));
     world.apply(of_log(1, LogCommand::SetLogStart { start: Offset(3) }));
+
     let has_segment =
         |world: &World| world.state_bytes().1.iter().any(|(path, _)| path.ends_with(&file_name(Offset(1))));
     for _ in 0..2 {
@@ -215,9 +219,11 @@ fn a_full_producer_table_ends_what_is_written_ahead_only_after_a_new_producer() 
     let others = (100..).take(PRODUCERS_MAX - 1).map(|producer| append(1, producer, 0, 0, 1));
     let task = world.task_of(DATA_GROUP, others.collect());
     assert!(world.try_task(task).stopped.is_none());
+
     // This batch needs a segment of its own, so the next one begins an empty one.
     world.apply(plain(1, 100, 9));
     world.apply(plain(1, 1, 9));
+
     let known = [append(1, 100, 0, 1, 1), append(1, 100, 0, 2, 1)];
     // The new producer evicts producer 7.
     let commands = [&known[..], &[append(1, 99, 0, 0, 1), append(1, 7, 0, 1, 1)]].concat();
@@ -228,7 +234,8 @@ fn a_full_producer_table_ends_what_is_written_ahead_only_after_a_new_producer() 
 
 /// A batch outside of transactions, from the owner of the transactional producers.
 fn outside_transaction(producer: i64, sequence: i32) -> Command {
-    let (owner, batch) = (Owner::NODES, batch_bytes(producer, 0, sequence, 1));
+    let owner = Owner::NODES;
+    let batch = batch_bytes(producer, 0, sequence, 1);
     Command::AppendAs { log: log(1), append_time: TimestampMs(5), owner, resumes: None, batch }
 }
 
@@ -238,7 +245,9 @@ fn a_transaction_is_written_ahead_until_it_may_end_another_one_or_be_refused() {
     let write = |generation, number, sequence| {
         test_transactions::append(log(generation), &permit(8, number), sequence)
     };
-    let (open, finished) = ([write(1, 10, 0)], [write(1, 10, 0), finish(&permit(8, 10), Committed)]);
+    let open = [write(1, 10, 0)];
+    let finished = [write(1, 10, 0), finish(&permit(8, 10), Committed)];
+
     for (what, applied, unapplied, expected) in [
         ("an open transaction", &open[..], [write(1, 10, 1), write(1, 10, 2)], &[0, 1, 2][..]),
         ("the next transaction", &finished, [write(1, 11, 1), write(1, 11, 2)], &[0, 1, 2]),
@@ -281,7 +290,8 @@ proptest! {
         rounds in prop::collection::vec(prop::collection::vec((0..12_u8, 0..3_u8), 1..5), 30),
     ) {
         let _sizes = TableSizes { producers_kept: 2, finished_kept: 2, ..TableSizes::REAL }.simulate();
-        let ([mut world, mut other], mut numbers) = (twins(), [10; 3]);
+        let [mut world, mut other] = twins();
+        let mut numbers = [10; 3];
         for round in rounds {
             let mut commands = Vec::new();
             for (kind, producer) in round {
@@ -299,7 +309,8 @@ proptest! {
 
 #[test]
 fn a_log_that_becomes_read_only_writes_nothing_more_ahead() {
-    let (mode, source_end) = (LogMode::ReadOnly, Offset(0));
+    let mode = LogMode::ReadOnly;
+    let source_end = Offset(0);
     let changes = vec![ModeChange { log: log(1), revision: 1, mode, epoch_base: 100, gap: None, source_end }];
     let read_only = Command::Mirrors(LogsCommand::SetModes { open: Vec::new(), changes });
     expect_references("a change of the mode", read_only.clone(), &[0]);

@@ -50,7 +50,9 @@ fn each_batch_has_the_outcome_that_an_entry_of_its_own_would_have() {
         plain(6, 1, 9),
         plain(99, 1, 9),
     ];
-    let [mut bundled, mut single] = [with_records(), with_records()];
+
+    let mut bundled = with_records();
+    let mut single = with_records();
     bundled.apply(close(6));
     single.apply(close(6));
 
@@ -72,7 +74,8 @@ fn stall_within_bundle(world: &mut World) -> ApplyTask {
 
 #[test]
 fn a_disk_that_fills_up_within_a_bundle_repeats_and_loses_no_batch() {
-    let [mut world, mut undisturbed] = [with_records(), with_records()];
+    let mut world = with_records();
+    let mut undisturbed = with_records();
     let expected = undisturbed.apply(next_batches());
 
     let task = stall_within_bundle(&mut world);

@@ -45,6 +45,7 @@ fn result(world: &mut World, command: Command) -> Result<(u64, bool), u64> {
     if let Outcome::Refused(Refusal::Conflict { end, .. }) = outcome {
         return Err(end.get());
     }
+
     let Outcome::Appended { base_offset, duplicate, .. } = outcome else { panic!("{outcome:?}") };
     Ok((base_offset.get(), duplicate))
 }

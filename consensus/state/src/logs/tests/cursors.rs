@@ -38,6 +38,7 @@ fn a_cursor_survives_crashes_and_checkpoints() {
         world.crash_and_replay(crash);
         assert_eq!((at(&world, 1, "billing"), at(&world, 1, "audit")), (Some(7), Some(9)), "{crash:?}");
     }
+
     let delete = |name: &str| Command::Log {
         log: log(1),
         command: LogCommand::DeleteCursor { name: name.to_owned() },
@@ -58,10 +59,12 @@ fn a_cursor_returns_the_log_start_after_a_purge_and_ends_with_its_generation() {
     assert_eq!(at(&world, 1, "billing"), Some(10));
     assert_eq!(world.apply(set(1, "billing", 3)), Outcome::CursorSet { offset: Offset(3) }, "a late command");
     assert_eq!(at(&world, 1, "billing"), Some(10));
+
     // The next generation of the name has no cursors.
     world.apply(close(1));
     world.apply(open(2));
     assert_eq!((at(&world, 1, "billing"), at(&world, 2, "billing")), (None, None));
+
     let late = world.apply(set(1, "billing", 1));
     assert_eq!(late, Outcome::Refused(Refusal::LogClosed { log: log(1) }));
     world.checkpoint();
@@ -80,6 +83,7 @@ fn cursors_are_bounded_in_number_name_and_place() {
     for number in 0..CURSORS_PER_LOG_MAX {
         assert!(matches!(world.apply(set(1, &format!("c{number}"), 2)), Outcome::CursorSet { .. }));
     }
+
     assert!(matches!(world.apply(set(1, "more", 2)), Outcome::Refused(Refusal::TooManyCursors { .. })));
     assert_eq!(world.apply(set(1, "c0", 1)), Outcome::CursorSet { offset: Offset(1) }, "it is there already");
     world.apply(Command::Log { log: log(1), command: LogCommand::DeleteCursor { name: "c0".to_owned() } });
@@ -95,7 +99,8 @@ fn append_at(producer: i64, sequence: i32, hours: i64) -> Command {
 
 /// The proposals of a leader that has waited for an hour.
 fn due(world: &World) -> Vec<(GroupId, Command)> {
-    let (leading, mut expiries) = ([DATA_GROUP].into(), Expiries::default());
+    let leading = [DATA_GROUP].into();
+    let mut expiries = Expiries::default();
     assert_eq!(expiries.due(&world.machines, &leading, Duration::ZERO), []);
     expiries.due(&world.machines, &leading, Duration::from_secs(3_600))
 }
@@ -110,16 +115,19 @@ fn producers_that_were_silent_too_long_are_expired_by_an_entry() {
     world.apply(append_at(2, 0, 1));
     world.apply(append_at(2, 1, 24 * 7 + 1));
     assert_eq!(due(&world), [], "one entry removes the producers of an hour");
+
     world.apply(append_at(2, 2, 24 * 7 + 2));
     let proposed = due(&world);
     let expire =
         Command::Log { log: log(1), command: LogCommand::ExpireProducers { before: TimestampMs(2 * HOUR) } };
     assert_eq!(proposed, [(DATA_GROUP, expire.clone())]);
+
     world.checkpoint();
     world.crash_and_replay(Crash::ProcessOnly);
     assert_eq!(due(&world), proposed, "a restart finds them too");
     assert_eq!(world.apply(expire), Outcome::ProducersExpired);
     assert_eq!(due(&world), []);
+
     // The removed producer is unknown. The other one must continue its sequence.
     let unknown = world.apply(append_at(1, 40, 24 * 8));
     assert!(matches!(unknown, Outcome::Refused(Refusal::UnknownProducer { .. })), "{unknown:?}");
@@ -132,8 +140,9 @@ fn producers_that_were_silent_too_long_are_expired_by_an_entry() {
 /// retried a batch, and it was appended twice.
 #[test]
 fn a_clock_jump_removes_no_producer_that_may_still_retry() {
-    let (mut world, leading, mut expiries) =
-        (World::new(1), BTreeSet::from([DATA_GROUP]), Expiries::default());
+    let mut world = World::new(1);
+    let leading = BTreeSet::from([DATA_GROUP]);
+    let mut expiries = Expiries::default();
     let mut due = |world: &World, minutes: u64| {
         let now = Duration::from_secs(minutes * 60);
         expiries
@@ -142,11 +151,13 @@ fn a_clock_jump_removes_no_producer_that_may_still_retry() {
             .map(|(_, command)| command)
             .collect::<Vec<_>>()
     };
+
     world.apply(open(1));
     world.apply(append_at(1, 0, 0));
     // This producer is due. Another jump follows while the leader waits.
     world.apply(append_at(2, 0, 24 * 8));
     assert_eq!(due(&world, 0), []);
+
     world.apply(append_at(3, 0, 24 * 38));
     assert_eq!(due(&world, 59), []);
     let expired = due(&world, 60);
@@ -158,6 +169,7 @@ fn a_clock_jump_removes_no_producer_that_may_still_retry() {
         }]
     );
     assert_eq!(due(&world, 61), [], "the proposal is in flight");
+
     world.apply(expired[0].clone());
     let retry = world.apply(append_at(2, 0, 24 * 38));
     assert!(matches!(retry, Outcome::Appended { duplicate: true, .. }), "{retry:?}");

@@ -56,11 +56,12 @@ fn a_restore_without_keys_is_noticed() {
 fn a_key_is_bound_to_its_first_request_for_one_principal_and_log() {
     let mut world = World::with_logs(2);
     let reserve = |key| Command::ReserveKey { log: log(1), owner: BOB, key };
-    let (grown, other) =
-        (IdempotencyKey { partitions: 5, ..key(1) }, IdempotencyKey { content: 8, ..key(1) });
+    let grown = IdempotencyKey { partitions: 5, ..key(1) };
+    let other = IdempotencyKey { content: 8, ..key(1) };
     for key in [key(1), grown] {
         assert_eq!(world.apply(reserve(key)), Outcome::KeyReserved { partitions: 3 });
     }
+
     assert_eq!(
         world.apply(once(1, BOB, grown)),
         Outcome::Refused(Refusal::OtherPartitions { partitions: 3 })
@@ -68,6 +69,7 @@ fn a_key_is_bound_to_its_first_request_for_one_principal_and_log() {
     for command in [reserve(other), once(1, BOB, other)] {
         assert_eq!(world.apply(command), Outcome::Refused(Refusal::KeyReused { content: 9 }));
     }
+
     assert_eq!(stored(&mut world, once(1, BOB, key(1))), (0, false));
     assert_eq!(stored(&mut world, once(1, EVE, other)), (1, false));
     assert_eq!(stored(&mut world, once(2, BOB, other)), (0, false));
@@ -82,6 +84,7 @@ fn a_full_table_refuses_only_the_new_keys_of_the_principal_that_has_filled_it() 
     for id in 0..3 {
         world.apply(once(1, EVE, key(id)));
     }
+
     assert_eq!(world.apply(once(2, EVE, key(3))), Outcome::Refused(Refusal::TooManyKeys { kept: 3 }));
     assert_eq!(stored(&mut world, once(1, EVE, key(0))), (0, true));
     assert_eq!(stored(&mut world, once(1, BOB, key(0))), (3, false));
@@ -92,7 +95,8 @@ fn a_full_table_refuses_only_the_new_keys_of_the_principal_that_has_filled_it() 
 
 #[test]
 fn a_key_expires_ten_minutes_after_its_last_use_whatever_the_clocks_show_and_whoever_has_led() {
-    let (mut world, mut expiries) = (World::with_logs(1), Expiries::default());
+    let mut world = World::with_logs(1);
+    let mut expiries = Expiries::default();
     let mut pass = |world: &mut World, minute: u64, leading: BTreeSet<_>| {
         for (_, command) in expiries.due(&world.machines, &leading, Duration::from_secs(60 * minute)) {
             world.apply(command);
@@ -101,6 +105,7 @@ fn a_key_expires_ten_minutes_after_its_last_use_whatever_the_clocks_show_and_who
     for command in [once(1, BOB, key(1)), once(1, BOB, key(2)), plain(1, 1, i64::MAX / 2)] {
         world.apply(command);
     }
+
     pass(&mut world, 0, BTreeSet::new());
     pass(&mut world, 9, [DATA_GROUP].into());
     assert_eq!(stored(&mut world, once(1, BOB, key(1))), (0, true));

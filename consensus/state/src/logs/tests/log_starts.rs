@@ -32,12 +32,14 @@ fn the_log_start_stays_when_only_the_nodes_remove_records() {
     for _ in 0..4 {
         world.apply(plain(1, 10, 1));
     }
+
     assert_eq!(starts(&world), (0, 0));
     assert_eq!(world.apply(local_start(20)), Outcome::LogStartSet { start: Offset(20) });
     assert_eq!(starts(&world), (0, 20));
     // Some replicas restart from a checkpoint, and others apply the entries again.
     world.crash_and_replay(Crash::PowerCut { seed: 3 });
     assert_eq!(starts(&world), (0, 20));
+
     world.checkpoint();
     world.crash_and_replay(Crash::LoseUnsynced);
     assert_eq!(starts(&world), (0, 20));
@@ -48,6 +50,7 @@ fn the_log_start_stays_when_only_the_nodes_remove_records() {
     assert_eq!(starts(&world), (10, 20), "late, so without effect");
     world.apply(log_start(30));
     assert_eq!(starts(&world), (30, 30));
+
     world.apply(local_start(40));
     assert_eq!(starts(&world), (30, 40));
     let beyond = world.apply(local_start(41));
@@ -65,6 +68,7 @@ fn the_archive_keeps_its_records_before_a_gap_until_a_trim_names_them() {
     for _ in 0..6 {
         world.apply(plain(1, 10, 1));
     }
+
     let skip =
         |start| Command::Log { log: log(1), command: LogCommand::SkipArchive { start: Offset(start) } };
     let kept_from = |world: &World| world.machines.readers().archive_start(log(1)).unwrap().get();
@@ -93,6 +97,7 @@ fn only_logs_with_a_compaction_goal_are_listed_for_the_compactor() {
         world.apply(open(generation));
         world.apply(plain(generation, 10, 1));
     }
+
     let goal = CompactionGoal { keys: Offset(10), tombstones: Offset::ZERO };
     world.apply(Command::Log { log: log(2), command: LogCommand::Compact { goal } });
     assert_eq!(world.machines.readers().logs_with_goal(), [log(2)]);

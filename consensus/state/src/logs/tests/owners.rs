@@ -23,8 +23,8 @@ const SMALL: TableSizes = TableSizes { producers_kept: 4, producers_max: 16, ..T
 
 /// A batch with one record for log 1.
 pub(crate) fn append_as(principal: &str, producer: i64, epoch: i16, sequence: i32) -> Command {
-    let (owner, batch) =
-        (Owner::of(&principal.parse().unwrap()), world::batch_bytes(producer, epoch, sequence, 1));
+    let owner = Owner::of(&principal.parse().unwrap());
+    let batch = world::batch_bytes(producer, epoch, sequence, 1);
     Command::AppendAs { log: log(1), append_time: TimestampMs(5), owner, resumes: None, batch }
 }
 
@@ -72,10 +72,12 @@ fn a_producer_of_apply_version_1_continues_although_another_principal_claims_it_
     let mut world = World::of_version(1, GENESIS_VERSION);
     world.apply(open(1));
     world.apply(append(1, 7, 0, 0, 1));
+
     let early = world.apply(append_as(BOB, 7, 0, 1));
     assert!(matches!(early, Outcome::Refused(Refusal::ApplyVersionTooLow { .. })), "{early:?}");
     world.apply(Command::RaiseApplyVersion { version: OWNERS_VERSION });
     world.apply(append_as(EVE, 7, 0, 1));
+
     let sent = [0, 1, 0, 1].map(|sequence| offsets(&world.apply(append_as(BOB, 7, 0, sequence))));
     assert_eq!(sent, [(0, 0, true), (2, 2, false), (0, 0, true), (2, 2, true)]);
     let missing = Refusal::OwnerMissing { producer: ProducerId(7) };
@@ -97,7 +99,8 @@ fn a_producer_resumes_after_its_client_has_changed_its_user() {
 /// the retry of another one was stored twice.
 #[test]
 fn no_number_of_new_producers_makes_a_log_store_a_retry_twice() {
-    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    let _sizes = SMALL.simulate();
+    let mut world = World::with_logs(1);
     world.apply(append_as(BOB, 1, 0, 0));
     let full = Outcome::Refused(Refusal::TooManyProducers { log: log(1), active: 12 });
     assert_eq!((10..99).take_while(|id| world.apply(append_as(EVE, *id, 0, 0)) != full).count(), 12);
@@ -109,7 +112,8 @@ fn no_number_of_new_producers_makes_a_log_store_a_retry_twice() {
 
 #[test]
 fn a_crowded_log_evicts_the_producers_of_the_largest_principal_that_were_idle_for_ten_minutes() {
-    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    let _sizes = SMALL.simulate();
+    let mut world = World::with_logs(1);
     let mut expiries = Expiries::default();
     let mut after = |world: &mut World, minutes: u64| {
         for (_, command) in
@@ -119,14 +123,17 @@ fn a_crowded_log_evicts_the_producers_of_the_largest_principal_that_were_idle_fo
         }
         world.producer_ids()
     };
+
     world.apply(append_as(BOB, 1, 0, 0));
     for id in 10..16 {
         world.apply(append_as(EVE, id, 0, 0));
     }
+
     assert_eq!([0, 9].map(|minutes| after(&mut world, minutes).len()), [7, 7]);
     for id in 10..14 {
         world.apply(append_as(EVE, id, 0, 1));
     }
+
     assert_eq!(after(&mut world, 10), [1, 10, 11, 12, 13]);
     after(&mut world, 11);
     assert_eq!(after(&mut world, 21), [1, 11, 12, 13]);
@@ -145,6 +152,7 @@ fn the_logs_of_a_group_share_a_limit_of_producers_and_evict_idle_ones_for_it() {
             .filter(|outcome| !matches!(outcome, Outcome::Refused(Refusal::TooManyProducers { .. })))
             .count()
     };
+
     assert_eq!([1, 2].map(|generation| flood(&mut world, generation, 10..18)), [8, 4]);
     world.checkpoint();
     world.crash_and_replay(Crash::LoseUnsynced);
@@ -159,6 +167,7 @@ fn the_logs_of_a_group_share_a_limit_of_producers_and_evict_idle_ones_for_it() {
             world.apply(command);
         }
     }
+
     assert_eq!(world.producer_ids(), [1, 17]);
     assert_eq!(flood(&mut world, 2, 30..50), 9);
     world.apply(Command::CloseLogs { generations: vec![log(2).generation] });
@@ -167,7 +176,8 @@ fn the_logs_of_a_group_share_a_limit_of_producers_and_evict_idle_ones_for_it() {
 
 #[test]
 fn ever_new_transactional_producers_replace_only_finished_ones_of_their_principal() {
-    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    let _sizes = SMALL.simulate();
+    let mut world = World::with_logs(1);
     world.apply(append_as(BOB, 1, 0, 0));
     world.apply(test_transactions::append(log(1), &permit(2, 10), 0));
     for id in 10..40 {
@@ -195,6 +205,7 @@ fn each_seeded_defect_of_producers_fails_its_test() {
         ),
         (Defect::ForgetFencing, transactional_ids::a_fenced_producer_stays_fenced_when_its_id_is_evicted),
     ];
+
     for (defect, test) in cases {
         assert_caught(defect, test);
     }
@@ -213,7 +224,8 @@ proptest! {
             [BOB, EVE].get(sender).map_or_else(|| append(1, id, 0, sequence, 1), |user| append_as(user, id, 0, sequence))
         };
         let commands: Vec<_> = batches.into_iter().map(command).collect();
-        let (mut single, mut together) = (World::with_logs(1), World::with_logs(1));
+        let mut single = World::with_logs(1);
+        let mut together = World::with_logs(1);
         let expected: Vec<_> = commands.iter().map(|command| (None, single.apply(command.clone()))).collect();
         prop_assert_eq!(together.try_task(together.task_of(DATA_GROUP, commands)).outcomes, expected);
         prop_assert_eq!(together.state_bytes(), single.state_bytes());

@@ -32,7 +32,8 @@ fn clusters_with_different_origins_assign_different_ids() {
 #[test]
 fn a_channel_inherits_only_producers_that_may_have_used_its_name() {
     let mut catalogue = cluster(1);
-    let (foreign, early) = (mint(&mut cluster(2)), mint(&mut catalogue));
+    let foreign = mint(&mut cluster(2));
+    let early = mint(&mut catalogue);
     let first = created(&mut catalogue, "orders", 1);
     assert!(catalogue.inherits(first, foreign) && !catalogue.inherits(first, early));
 

@@ -86,17 +86,20 @@ fn a_name_created_again_is_another_channel() {
     let first = created(&mut catalogue, "orders", 1);
     opened(&mut catalogue, first);
     assert_eq!(catalogue.channel("orders").unwrap().state, ChannelState::Active);
+
     // The name is in use until the deletion is complete.
     delete(&mut catalogue, first).unwrap();
     assert_eq!(
         create(&mut catalogue, creation("orders", 1)),
         Err(Refusal::ChannelBeingDeleted { generation: first })
     );
+
     closed(&mut catalogue, first, 17);
     assert_eq!(catalogue.channel("orders"), None);
     // The next generation.
     let second = created(&mut catalogue, "orders", 1);
     assert!(second > first);
+
     let channel = catalogue.channel("orders").unwrap();
     assert!(channel.epoch_base >= 17, "terms start at 1, so its first epoch is higher");
     // Late reports about the first generation do not change the second.
@@ -113,10 +116,12 @@ fn an_ended_generation_leads_to_the_current_one_of_its_name_even_after_decoding(
     let first = created(&mut catalogue, "orders", 1);
     end(&mut catalogue, first, 1);
     assert_eq!(catalogue.successor(first), None, "the name is not in use");
+
     let second = created(&mut catalogue, "orders", 1);
     assert_eq!(catalogue.successor(first), Some(second));
     assert_eq!(catalogue.successor(second), None, "it has not ended");
     end(&mut catalogue, second, 2);
+
     let third = created(&mut catalogue, "orders", 1);
     let restarted = Catalogue::decode(&catalogue.encode()).unwrap();
     assert_eq!(restarted, catalogue);
@@ -134,6 +139,7 @@ fn dropped_names_start_above_the_epoch_floor() {
         let generation = created(&mut catalogue, &format!("n{number}"), 1);
         end(&mut catalogue, generation, 3);
     }
+
     assert_eq!(catalogue.ended.size(), ENDED_GENERATIONS_MAX);
     created(&mut catalogue, "orders", 1);
     assert_eq!(catalogue.channel("orders").unwrap().epoch_base, 400);
@@ -150,6 +156,7 @@ fn a_channel_waits_for_all_of_its_groups() {
     let generation = created(&mut catalogue, "orders", 2);
     let groups: Vec<GroupId> = catalogue.channel("orders").unwrap().pending_reports.iter().copied().collect();
     assert_eq!(groups.len(), 2);
+
     let open = |group| MetaCommand::ReportLogs { group, opened: vec![(generation, 2)], closed: Vec::new() };
     let close = |group, epoch| MetaCommand::ReportLogs {
         group,
@@ -161,11 +168,13 @@ fn a_channel_waits_for_all_of_its_groups() {
         catalogue.apply(report);
         assert_eq!(state(&catalogue), Some(ChannelState::Creating));
     }
+
     assert_eq!(catalogue.groups_pending(), [groups[1]].into());
     assert!(
         catalogue.awaits(&open(groups[1])) && !catalogue.awaits(&open(groups[0])),
         "the first one has reported"
     );
+
     catalogue.apply(open(groups[1]));
     assert_eq!(state(&catalogue), Some(ChannelState::Active));
     assert!(catalogue.groups_pending().is_empty());
@@ -174,6 +183,7 @@ fn a_channel_waits_for_all_of_its_groups() {
         catalogue.apply(report);
         assert_eq!(state(&catalogue), Some(ChannelState::Deleting));
     }
+
     catalogue.apply(close(groups[0], 4));
     assert_eq!(state(&catalogue), None);
     created(&mut catalogue, "orders", 1);
@@ -199,6 +209,7 @@ fn what_is_refused_changes_nothing() {
         NewChannel { uuid: taken, ..good() },
     ]
     .map(|channel| create(&mut catalogue, channel).unwrap_err());
+
     assert!(
         matches!(
             refused,
@@ -214,6 +225,7 @@ fn what_is_refused_changes_nothing() {
         "{refused:?}"
     );
     assert_eq!(refused[4], Refusal::ChannelExists { generation });
+
     let unknown = Generation(77);
     assert_eq!(delete(&mut catalogue, unknown), Err(Refusal::UnknownGeneration { generation: unknown }));
     assert_eq!(catalogue, before);
@@ -228,6 +240,7 @@ fn partitions_are_spread_evenly_whatever_the_channels_sizes() {
         let least = catalogue.load.values().min().unwrap();
         assert!(most - least <= 1, "{:?}", catalogue.load);
     }
+
     let channel = catalogue.channel("c4").unwrap();
     assert_eq!(channel.group(Partition(6)), Some(channel.groups[6]));
     assert_eq!(channel.group(Partition(7)), None);
@@ -259,11 +272,13 @@ fn thousands_of_channels_are_one_entry() {
     let mut channels: Vec<NewChannel> = (0..4000).map(|number| creation(&format!("c{number}"), 1)).collect();
     channels[7].name = "c3".to_owned();
     channels[8].partitions = 0;
+
     let outcome = catalogue.apply(MetaCommand::create(channels));
     let Outcome::ChannelsCreated(created) = outcome else { panic!("{outcome:?}") };
     assert_eq!(created.len(), 4000);
     assert_eq!(created[7], Err(Refusal::ChannelExists { generation: created[3].clone().unwrap() }));
     assert!(matches!(created[8], Err(Refusal::PartitionsOutOfRange { .. })));
+
     let generations: Vec<Generation> = created.into_iter().flatten().collect();
     assert_eq!(generations.len(), 3998);
     for group in catalogue.data_groups().collect::<Vec<_>>() {
@@ -271,6 +286,7 @@ fn thousands_of_channels_are_one_entry() {
         assert!(own.len().abs_diff(1000) <= 1, "{}", own.len());
         catalogue.apply(MetaCommand::ReportLogs { group, opened: own, closed: Vec::new() });
     }
+
     assert!(catalogue.channels().all(|channel| channel.state == ChannelState::Active));
     catalogue.apply(MetaCommand::DeleteChannels(generations));
     assert!(catalogue.channels().all(|channel| channel.state == ChannelState::Deleting));
@@ -287,16 +303,19 @@ fn channels_that_ask_for_copies_get_groups_of_their_own() {
     create(&mut catalogue, with("one", 1)).unwrap();
     create(&mut catalogue, with("one-more", 1)).unwrap();
     assert_eq!(catalogue.data_groups().collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6, 7].map(GroupId));
+
     for name in ["one", "one-more"] {
         let channel = catalogue.channel(name).unwrap();
         assert!(channel.groups.iter().all(|group| *group > GroupId(4)), "{channel:?}");
         assert_eq!(catalogue.copies(channel), 1);
     }
+
     let own: Vec<NodeId> =
         (5..=7).map(|group| catalogue.group(GroupId(group)).unwrap().genesis[0].1).collect();
     assert_eq!(own, [0, 1, 2].map(NodeId), "each node has one group");
     create(&mut catalogue, with("two", 2)).unwrap();
     assert_eq!(catalogue.copies(catalogue.channel("two").unwrap()), 3, "an even number is rounded up");
+
     let few = create(&mut catalogue, with("four", 4)).unwrap_err();
     assert_eq!(few, Refusal::TooFewNodesForReplicas { asked: 4, needed: 5, nodes: 3 });
     let many = create(&mut catalogue, with("many", REPLICAS_MAX + 1)).unwrap_err();
@@ -310,11 +329,13 @@ fn a_requested_number_of_copies_keeps_the_nodes_that_it_needs() {
     let mut catalogue = catalogue();
     let with = |name: &str| NewChannel { replicas: Some(3), ..creation(name, 2) };
     let generation = create(&mut catalogue, with("three")).unwrap();
-    let (drain, before) = (MetaCommand::DrainNode { node: NodeId(1) }, catalogue.clone());
+    let drain = MetaCommand::DrainNode { node: NodeId(1) };
+    let before = catalogue.clone();
     let refused = Refusal::TooFewNodes { nodes: 2, needed: 3 };
     assert_eq!(catalogue.apply(drain.clone()), Outcome::Refused(refused));
     assert_eq!(catalogue, before);
     assert_eq!(catalogue.asks_for_more(2).map(|(channel, _)| channel.generation), Some(generation));
+
     // After the deletion of the channel, its groups no longer prevent a drain.
     end(&mut catalogue, generation, 1);
     assert_eq!(catalogue.asks_for_more(2), None);
@@ -338,16 +359,19 @@ fn the_last_active_node_is_not_drained() {
 #[test]
 fn a_node_that_lost_its_directory_gets_new_replicas_and_the_old_ones_never_come_back() {
     let mut catalogue = catalogue();
-    let (registered, joined) = (node(5, 1), |incarnation| {
+    let registered = node(5, 1);
+    let joined = |incarnation| {
         let MetaCommand::RegisterNode(record) = node(1, incarnation) else { unreachable!() };
         MetaCommand::JoinNode(record)
-    });
+    };
     assert_eq!(catalogue.apply(registered.clone()), Outcome::NodeRegistered);
+
     let old = catalogue.replica_on(GroupId(2), NodeId(1), Incarnation(1)).unwrap();
     assert_eq!(catalogue.apply(joined(2)), Outcome::NodeRegistered);
     let new = catalogue.replica_on(GroupId(2), NodeId(1), Incarnation(2)).unwrap();
     assert!(new > old);
     assert_eq!(catalogue.group(GroupId(2)).unwrap().replicas[&old].want, Want::Gone);
+
     let again = catalogue.clone();
     assert_eq!(catalogue.apply(joined(2)), Outcome::NodeRegistered);
     assert_eq!(catalogue, again, "repeated");
@@ -363,10 +387,12 @@ fn a_node_that_lost_its_directory_gets_new_replicas_and_the_old_ones_never_come_
 fn a_drained_node_is_forgotten_when_it_is_empty() {
     let mut catalogue = catalogue();
     catalogue.apply(node(5, 1));
-    let (id, refused) = (NodeId(1), |refusal| Outcome::Refused(refusal));
+    let id = NodeId(1);
+    let refused = |refusal| Outcome::Refused(refusal);
     let forget = || MetaCommand::ForgetNode { node: id };
     assert_eq!(catalogue.apply(forget()), refused(Refusal::NodeNotEmpty { node: id, replicas: 5 }));
     assert_eq!(catalogue.apply(MetaCommand::DrainNode { node: id }), Outcome::Noted);
+
     let place = MetaCommand::PlaceReplica { group: GroupId(1), node: id, want: Want::Voter };
     assert_eq!(catalogue.apply(place), refused(Refusal::NodeState { node: id, state: NodeState::Draining }));
     for group in catalogue.groups().map(|(group, _)| group).collect::<Vec<_>>() {
@@ -377,17 +403,21 @@ fn a_drained_node_is_forgotten_when_it_is_empty() {
             1,
             "its vote may still be needed"
         );
+
         let voters: Vec<ReplicaId> =
             catalogue.group(group).unwrap().wanted().map(|(replica, _)| replica).collect();
-        let (outgoing, learners) = (Vec::new(), Vec::new());
+        let outgoing = Vec::new();
+        let learners = Vec::new();
         let report = MetaCommand::ReportMembers { group, index: RaftIndex(9), voters, outgoing, learners };
         assert_eq!(catalogue.apply(report), Outcome::Noted);
     }
+
     assert_eq!(catalogue.apply(forget()), Outcome::Noted);
     assert_eq!(catalogue.apply(forget()), Outcome::Noted, "repeated");
     assert!(catalogue.nodes().all(|record| record.node != id));
     assert!(matches!(catalogue.apply(node(9, 1)), Outcome::Refused(Refusal::IncarnationRetired { .. })));
     assert!(matches!(catalogue.apply(node(9, 2)), Outcome::Refused(Refusal::NodeState { .. })));
+
     let MetaCommand::RegisterNode(record) = node(1, 2) else { unreachable!() };
     assert_eq!(catalogue.apply(MetaCommand::JoinNode(record)), Outcome::NodeRegistered);
     assert_eq!(catalogue.node_state(id), Some(NodeState::Joining));
@@ -404,15 +434,18 @@ fn groups_and_replicas_are_made_once() {
         nodes: [0, 2].map(NodeId).to_vec(),
     };
     assert_eq!(catalogue.apply(create(5)), Outcome::GroupCreated { group: GroupId(5) });
+
     let once = catalogue.clone();
     assert_eq!(catalogue.apply(create(5)), Outcome::GroupCreated { group: GroupId(5) });
     let out_of_turn = Refusal::GroupOutOfTurn { asked: GroupId(9), next: GroupId(6) };
     assert_eq!(catalogue.apply(create(9)), Outcome::Refused(out_of_turn));
     assert_eq!(catalogue, once);
+
     let group = GroupId(5);
     let place = MetaCommand::PlaceReplica { group, node: NodeId(1), want: Want::Voter };
     let Outcome::ReplicaPlaced { replica } = catalogue.apply(place.clone()) else { panic!("refused") };
     assert_eq!(catalogue.apply(place), Outcome::ReplicaPlaced { replica });
+
     let replace = MetaCommand::ReplaceReplica { group, lost: replica };
     let Outcome::ReplicaPlaced { replica: successor } = catalogue.apply(replace.clone()) else {
         panic!("refused")
@@ -434,7 +467,8 @@ fn a_new_group_starts_with_an_apply_version_that_every_node_supports() {
     let mut catalogue = catalogue();
     let MetaCommand::RegisterNode(record) = node(5, 1) else { unreachable!() };
     let says = |node: u64, boot_epoch, apply_version_max| {
-        let (incarnation, boot_epoch) = (Incarnation(u128::from(node) + 1), BootEpoch(boot_epoch));
+        let incarnation = Incarnation(u128::from(node) + 1);
+        let boot_epoch = BootEpoch(boot_epoch);
         let node = NodeId(node);
         MetaCommand::RegisterNode(NodeRecord {
             node,
@@ -444,6 +478,7 @@ fn a_new_group_starts_with_an_apply_version_that_every_node_supports() {
             ..record.clone()
         })
     };
+
     let nodes = [0, 1, 2].map(NodeId).to_vec();
     // The last node has not registered, then runs an old release, then is upgraded.
     let told = [says(0, 1, 2), says(2, 1, 1), says(2, 2, 2)];
@@ -461,7 +496,8 @@ fn a_new_group_starts_with_an_apply_version_that_every_node_supports() {
 #[test]
 fn the_last_voter_stays() {
     let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]);
-    let (group, replica) = (GroupId(1), ReplicaId(1));
+    let group = GroupId(1);
+    let replica = ReplicaId(1);
     let refused = || Outcome::Refused(Refusal::LastVoter { group, replica });
     assert_eq!(catalogue.apply(MetaCommand::RetireReplica { group, replica }), refused());
     assert_eq!(catalogue.apply(MetaCommand::ReplaceReplica { group, lost: replica }), refused());
@@ -474,13 +510,16 @@ pub(crate) fn golden_catalogue() -> Catalogue {
     catalogue.apply(node(5, 0x1122));
     let gone = created(&mut catalogue, "gone", 1);
     end(&mut catalogue, gone, 9);
+
     let active = created(&mut catalogue, "active", 3);
     opened(&mut catalogue, active);
     created(&mut catalogue, "new", 1);
+
     let leaving = created(&mut catalogue, "leaving", 1);
     delete(&mut catalogue, leaving).unwrap();
     catalogue.apply(MetaCommand::MintProducer);
     catalogue.apply(MetaCommand::AddZone { zone: "west".to_owned() });
+
     let MetaCommand::RegisterNode(record) = node(1, 0x3344) else { unreachable!() };
     catalogue.apply(MetaCommand::JoinNode(NodeRecord { zone: Some("west".to_owned()), ..record }));
     catalogue.apply(MetaCommand::DrainNode { node: NodeId(2) });

@@ -25,6 +25,7 @@ fn stops(mut world: World, error: Option<&ApplyError>, expected: GroupInvariant)
         panic!("{expected:?}: {error:?}")
     };
     assert_eq!(*invariant, expected);
+
     let again = world.machines.apply(world.next_task(plain(1, 1, 1))).stopped;
     assert!(matches!(again, Some(ApplyError::Stopped { .. })), "{again:?}");
     assert!(world.machines.checkpoint_job(DATA_GROUP, EntryId::default()).is_none());
@@ -71,15 +72,18 @@ fn a_group_keeps_a_voter() {
 fn no_generation_is_assigned_twice() {
     let mut world = World::new(1);
     let new = |name: &str, uuid| {
-        let (name, uuid) = (name.to_owned(), ChannelUuid(uuid));
+        let name = name.to_owned();
+        let uuid = ChannelUuid(uuid);
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 4096 };
         Command::Meta(MetaCommand::create(vec![new]))
     };
+
     world.apply_meta(new("orders", 1));
     let good = world.machines.catalogue();
     let job = world.machines.checkpoint_job(GroupId::META, EntryId::default()).unwrap();
     world.machines.checkpoint_done(&job.run().unwrap()).unwrap();
     Arc::make_mut(&mut world.machines.catalogue).next_generation = Generation(1);
+
     let task = world.task_of(GroupId::META, vec![mint()]);
     let stopped = world.machines.apply(task).stopped;
     let Some(ApplyError::Broken(found)) = stopped else { panic!("{stopped:?}") };
@@ -133,7 +137,8 @@ mod seeded {
     #[test]
     fn cursors_are_counted() {
         let mut world = world();
-        let (log, name) = (log(1), "audit".to_owned());
+        let log = log(1);
+        let name = "audit".to_owned();
         world.apply(Command::Log {
             log,
             command: LogCommand::SetCursor { name: name.clone(), offset: Offset(1) },
@@ -141,6 +146,7 @@ mod seeded {
         play(Some(Defect::MiscountCursors));
         world.apply(Command::Log { log, command: LogCommand::DeleteCursor { name } });
         play(None);
+
         let job = world.machines.checkpoint_job(DATA_GROUP, EntryId::default()).unwrap();
         let failed = job.run().unwrap_err();
         world.machines.stop(DATA_GROUP, &failed);

@@ -23,6 +23,7 @@ fn a_checkpoint_syncs_only_what_changed() {
     for generation in 1..=LOGS {
         world.apply(append(generation, 7, 0, 0, 1));
     }
+
     world.disk.note_calls();
     world.checkpoint();
     assert_eq!(syncs(&world), usize::try_from(LOGS).unwrap());
@@ -30,6 +31,7 @@ fn a_checkpoint_syncs_only_what_changed() {
     for generation in [3, 77, 250] {
         world.apply(plain(generation, 1, 9));
     }
+
     world.checkpoint();
     assert_eq!(syncs(&world), 3);
 }
@@ -55,9 +57,11 @@ fn a_disk_that_gets_full_between_batches_repeats_and_loses_none() {
     let mut world = World::new(1);
     world.apply(open(1));
     world.apply(plain(1, 1, 1));
+
     // A segment has 4 KiB, so the group needs several.
     let task = world.task_of(DATA_GROUP, (0..40).map(|number| append(1, 7, 0, number * 5, 5)).collect());
     world.disk.set_free_bytes(6_000);
+
     let mut applied = world.machines.apply(task);
     let before = applied.outcomes.len();
     assert!(
@@ -65,6 +69,7 @@ fn a_disk_that_gets_full_between_batches_repeats_and_loses_none() {
         "{before}"
     );
     assert_eq!(world.reader(1).end(), Offset(1 + 5 * u64::try_from(before).unwrap()));
+
     world.disk.set_free_bytes(1 << 30);
     let again = world.machines.apply(ApplyTask { group: DATA_GROUP, entries: applied.rest });
     applied.outcomes.extend(again.outcomes);

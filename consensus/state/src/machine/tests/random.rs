@@ -91,10 +91,12 @@ proptest! {
                 }
             }
         }
+
         let checkpoint = |world: &World| world.state_bytes().0;
         if let (Some(one), Some(other)) = (checkpoint(&straight), checkpoint(&troubled)) {
             prop_assert_eq!(one, other);
         }
+
         let consumers = |world: &World| {
             world.machines.readers().consumer_groups(DATA_GROUP).unwrap().read(ConsumerState::clone)
         };

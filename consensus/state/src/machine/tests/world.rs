@@ -53,11 +53,13 @@ impl World {
         let disk = SimDisk::new(seed);
         let identity = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
         Engine::format(&disk.storage(), Path::new("/data"), identity).unwrap();
+
         let engine = engine(&disk);
         for group in GROUPS {
             let genesis = genesis_checkpoint(group, voters, &[DATA_GROUP]);
             engine.write_checkpoint(&Checkpoint { apply_version, ..genesis }).unwrap();
         }
+
         let machines = Machines::open(engine, &GROUPS).unwrap();
         Self { disk, machines, term: 1, raft_log: Vec::new(), outcomes: BTreeMap::new() }
     }

@@ -32,7 +32,9 @@ impl World {
 
     /// The control batches of a log: the first offset of each transaction, and its outcome.
     pub(super) fn ends(&self, generation: u64) -> Vec<(u64, TransactionEnd)> {
-        let (reader, mut at, mut ends) = (self.reader(generation), Offset::ZERO, Vec::new());
+        let reader = self.reader(generation);
+        let mut at = Offset::ZERO;
+        let mut ends = Vec::new();
         while at < reader.end() {
             let read = reader.read(at, 1 << 20).unwrap();
             let records = read.batches.iter().filter_map(|batch| ControlRecord::of(batch));
@@ -44,19 +46,23 @@ impl World {
 }
 
 fn stage(permit: &Permit, at: u64) -> Command {
-    let (name, permit, set) =
-        ("billing".to_owned(), Box::new(permit.clone()), vec![(log(1), offset(at, ""))]);
+    let name = "billing".to_owned();
+    let permit = Box::new(permit.clone());
+    let set = vec![(log(1), offset(at, ""))];
     Command::Consumers { term: Term(1), command: ConsumerCommand::Stage { name, claim: 1, permit, set } }
 }
 
 #[test]
 fn one_finish_ends_a_transaction_in_all_logs_and_offsets_and_a_repetition_ends_no_other() {
-    let (mut world, first, second) = (World::with_logs(3), permit(7, 10), permit(7, 11));
+    let mut world = World::with_logs(3);
+    let first = permit(7, 10);
+    let second = permit(7, 11);
     for command in
         [append(log(1), &first, 0), append(log(2), &first, 0), append(log(3), &first, 0), stage(&first, 5)]
     {
         assert!(!matches!(world.apply(command), Outcome::Refused(_)));
     }
+
     world.apply(close(3));
     assert_eq!(
         (world.reader(1).stable_end(), committed_offsets(&world, "billing")),
@@ -77,7 +83,8 @@ fn one_finish_ends_a_transaction_in_all_logs_and_offsets_and_a_repetition_ends_n
 
 #[test]
 fn a_batch_that_its_finish_has_overtaken_is_refused() {
-    let (mut world, late) = (World::with_logs(1), permit(7, 10));
+    let mut world = World::with_logs(1);
+    let late = permit(7, 10);
     world.apply(finish(&late, Aborted));
     assert_eq!(world.apply(append(log(1), &late, 0)), TransactionRefusal::Finished.into());
     assert_eq!(world.apply(stage(&late, 5)), TransactionRefusal::Finished.into());
@@ -98,7 +105,9 @@ fn a_forgotten_transaction_needs_a_confirmed_permit() {
 
 #[test]
 fn a_newer_transaction_aborts_what_is_left_of_an_older_one() {
-    let (mut world, older, newer) = (World::with_logs(2), permit(7, 10), permit(7, 11));
+    let mut world = World::with_logs(2);
+    let older = permit(7, 10);
+    let newer = permit(7, 11);
     world.apply(append(log(1), &older, 0));
     world.apply(append(log(2), &older, 0));
     assert_eq!(offsets(&world.apply(append(log(1), &newer, 1))), (2, 2, false));
@@ -109,7 +118,8 @@ fn a_newer_transaction_aborts_what_is_left_of_an_older_one() {
 /// After an unsafe recovery, the next batch of a transaction aborted its own earlier records, and the commit succeeded.
 #[test]
 fn no_batch_follows_the_salvaged_records_of_its_producer_until_they_are_aborted() {
-    let (mut world, mut salvaged) = (World::with_logs(1), permit(7, 0));
+    let mut world = World::with_logs(1);
+    let mut salvaged = permit(7, 0);
     salvaged.transaction.coordinator = GroupId::META;
     world.apply(append(log(1), &salvaged, 0));
     assert_eq!(world.apply(append(log(1), &permit(7, 10), 1)), TransactionRefusal::Finished.into());
@@ -119,7 +129,8 @@ fn no_batch_follows_the_salvaged_records_of_its_producer_until_they_are_aborted(
 
 #[test]
 fn a_batch_is_a_duplicate_only_of_one_in_its_own_transaction() {
-    let (mut world, aborted) = (World::with_logs(1), permit(7, 10));
+    let mut world = World::with_logs(1);
+    let aborted = permit(7, 10);
     let next = Permit { follows_abort: true, ..permit(7, 11) };
     let is_out_of_order = |outcome| matches!(outcome, Outcome::Refused(Refusal::OutOfOrderSequence { .. }));
     world.apply(append(log(1), &aborted, 0));
@@ -135,7 +146,8 @@ fn a_batch_is_a_duplicate_only_of_one_in_its_own_transaction() {
 /// In a channel with the time of the append, each retry of a batch has another header. The retry counted as another batch.
 #[test]
 fn a_retry_after_an_abort_is_a_duplicate_whatever_time_the_leader_has_given_it() {
-    let (mut world, open) = (World::with_logs(1), Permit { follows_abort: true, ..permit(7, 11) });
+    let mut world = World::with_logs(1);
+    let open = Permit { follows_abort: true, ..permit(7, 11) };
     for (time, is_duplicate) in [(2_000, false), (3_000, true)] {
         let mut command = append(log(1), &open, 0);
         if let Command::AppendInTransaction { batch, .. } = &mut command {
@@ -148,9 +160,11 @@ fn a_retry_after_an_abort_is_a_duplicate_whatever_time_the_leader_has_given_it()
 
 #[test]
 fn a_batch_outside_of_its_transaction_changes_no_log() {
-    let (mut world, own) = (World::with_logs(1), permit(7, 10));
+    let mut world = World::with_logs(1);
+    let own = permit(7, 10);
     world.apply(append(log(1), &own, 0));
     assert_eq!(world.apply(world::append(1, 7, 0, 1, 1)), TransactionRefusal::InsideTransaction.into());
+
     let mut foreign = append(log(1), &permit(8, 10), 0);
     if let Command::AppendInTransaction { permit, .. } = &mut foreign {
         **permit = own;
@@ -161,7 +175,8 @@ fn a_batch_outside_of_its_transaction_changes_no_log() {
 
 #[test]
 fn a_producer_with_an_open_transaction_does_not_expire() {
-    let (mut world, open) = (World::with_logs(1), permit(7, 10));
+    let mut world = World::with_logs(1);
+    let open = permit(7, 10);
     world.apply(append(log(1), &open, 0));
     world.apply(Command::Log {
         log: log(1),
@@ -200,7 +215,8 @@ fn transactions_need_apply_version_2() {
 
 /// A transaction in three logs, with offsets. Each log needs a new segment for the control batch.
 fn before_finish() -> (World, Permit) {
-    let (mut world, open) = (World::with_logs(3), permit(7, 10));
+    let mut world = World::with_logs(3);
+    let open = permit(7, 10);
     for generation in 1..=3 {
         world.apply(append_value(log(generation), &open, 0, &[1; 4000]));
     }
@@ -214,12 +230,14 @@ fn a_finish_that_a_full_disk_interrupts_ends_like_any_other() {
     let (mut undisturbed, open) = before_finish();
     undisturbed.apply(finish(&open, Commit));
     undisturbed.apply_nothing();
+
     let crashes =
         [None, Some(Crash::ProcessOnly), Some(Crash::LoseUnsynced), Some(Crash::PowerCut { seed: 3 })];
     for (full, crash) in (1..=3).flat_map(|full| crashes.map(|crash| (full, crash))) {
         let (mut world, _) = before_finish();
         let fault = Fault::next(Operation::Write, Failure::NoSpace).on_path(&format!("logs/{full}/"));
         world.disk.inject(Fault { lasting: Lasting::Always, ..fault });
+
         let applied = world.try_task(world.next_task(finish(&open, Commit)));
         assert!(applied.stopped.is_some_and(|error| error.is_transient()), "log {full}");
         assert_eq!(world.ends(1).len(), usize::from(full > 1));
@@ -237,6 +255,7 @@ fn a_finish_that_a_full_disk_interrupts_ends_like_any_other() {
                     .is_none()
             ),
         }
+
         world.apply_nothing();
         assert_eq!(world.state_bytes(), undisturbed.state_bytes(), "log {full}, {crash:?}");
     }

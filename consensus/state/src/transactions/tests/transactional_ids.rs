@@ -29,7 +29,8 @@ fn init(id: &str, named: Option<ProducerEpoch>, spare: i64) -> Command {
 
 fn init_as(user: Option<&str>, id: &str, named: Option<ProducerEpoch>, spare: i64) -> Command {
     let owner = user.map(|name| Principal::User(name.to_owned()));
-    let (id, spare) = (id.to_owned(), Some(ProducerId(spare)));
+    let id = id.to_owned();
+    let spare = Some(ProducerId(spare));
     Command::Transactions(TransactionCommand::Init {
         id,
         owner,
@@ -41,7 +42,8 @@ fn init_as(user: Option<&str>, id: &str, named: Option<ProducerEpoch>, spare: i6
 }
 
 fn end(producer: ProducerEpoch, end: TransactionEnd, rule: EndRule) -> Command {
-    let (id, spare) = (ID.to_owned(), Some(ProducerId(99)));
+    let id = ID.to_owned();
+    let spare = Some(ProducerId(99));
     Command::Transactions(TransactionCommand::End { id, producer, end, rule, spare, time: TIME })
 }
 
@@ -93,6 +95,7 @@ fn a_decision_never_changes_and_the_next_transaction_waits_for_all_participants(
     assert_eq!(world.apply(by_number(Commit)), idle(run(7, 0)));
     assert_eq!(world.apply(by_number(Commit)), idle(run(7, 0)));
     assert_eq!(world.apply(by_number(Aborted)), OtherEnd.into());
+
     world.transact(TransactionCommand::Abort { id: ID.to_owned(), number, spare: None, time: TIME });
     assert!(matches!(world.phase(), Phase::Ending { decision, .. } if decision.end == Commit));
     assert_eq!(world.apply(join(run(7, 0), ELSEWHERE)), Ending.into());
@@ -109,6 +112,7 @@ fn a_new_run_aborts_the_open_transaction_and_no_zombie_learns_its_epoch() {
     world.apply(append(log(1), &open, 0));
     assert_eq!(world.apply(init(ID, None, 99)), idle(run(7, 1)));
     assert_eq!((world.ends(1), world.phase()), (vec![(0, Aborted)], Phase::Idle));
+
     let zombie = run(7, 0);
     for command in
         [end(zombie, Aborted, EndRule::ByEpoch), join(zombie, DATA_GROUP), init(ID, Some(zombie), 99)]
@@ -120,7 +124,8 @@ fn a_new_run_aborts_the_open_transaction_and_no_zombie_learns_its_epoch() {
 #[test]
 fn a_commit_after_the_timeout_is_no_repetition() {
     let (mut world, open) = World::with_open(DATA_GROUP);
-    let (id, number) = (ID.to_owned(), open.transaction.number);
+    let id = ID.to_owned();
+    let number = open.transaction.number;
     world.transact(TransactionCommand::Abort { id, number, spare: None, time: TIME });
     assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByNumber(Some(number)))), Fenced.into());
     assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByEpoch)), Fenced.into());
@@ -154,6 +159,7 @@ fn an_evicted_id_confirms_the_repetition_of_its_last_commit() {
         let answer = world.apply(end(run(7, 0), decided, rule));
         world.flood(None, 14);
         assert_eq!(world.count_ids(ID), 0);
+
         let unknown = Outcome::from(TransactionRefusal::UnknownProducer);
         assert_eq!(world.apply(end(run(7, 1), Commit, rule)), unknown, "another transaction");
         assert_eq!(world.apply(end(run(7, 0), Aborted, rule)), unknown);
@@ -168,9 +174,12 @@ fn an_evicted_id_confirms_the_repetition_of_its_last_commit() {
 /// its successor.
 #[test]
 pub(crate) fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
-    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
-    let (zombie, successor) = (run(7, 0), run(7, 1));
+    let _sizes = SMALL.simulate();
+    let mut world = World::with_logs(1);
+    let zombie = run(7, 0);
+    let successor = run(7, 1);
     assert_eq!([7, 8].map(|spare| world.apply(init(ID, None, spare))), [zombie, successor].map(idle));
+
     world.flood(None, 14);
     world.checkpoint();
     world.crash_and_replay(Crash::LoseUnsynced);
@@ -191,7 +200,8 @@ pub(crate) fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
 
 #[test]
 fn a_new_id_is_refused_while_the_ids_of_other_principals_are_in_use() {
-    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    let _sizes = SMALL.simulate();
+    let mut world = World::with_logs(1);
     world.flood(Some("eve"), 12);
     world.flood(Some("bob"), 3);
     assert_eq!(world.apply(init_as(Some("ann"), ID, None, 7)), TransactionRefusal::TooManyIds.into());
@@ -234,6 +244,7 @@ fn idle_ids_are_evicted_and_expire_and_an_open_one_stays() {
     let name = |number: i64| format!("{number:0255}");
     let inits = (100..22_100).map(|number| init(&name(number), None, number)).collect();
     assert!(world.try_task(world.task_of(DATA_GROUP, inits)).stopped.is_none());
+
     let coordinator = world.transactions().coordinator;
     assert!(coordinator.bytes() <= COORDINATOR_BYTES_MAX);
     assert_eq!(
@@ -250,7 +261,8 @@ fn idle_ids_are_evicted_and_expire_and_an_open_one_stays() {
 /// Regression: a user with ever new ids evicted ids that others had just used, whose producers then had to start again.
 #[test]
 fn a_user_evicts_only_its_own_ids_and_those_that_a_larger_one_has_not_used_for_an_hour() {
-    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    let _sizes = SMALL.simulate();
+    let mut world = World::with_logs(1);
     world.flood(None, 1);
     world.flood(Some("bob"), 10);
     for (hour, expected) in [(0, [1, 10, 3]), (1, [1, 10, 3]), (2, [1, 6, 7])] {
@@ -278,6 +290,7 @@ fn the_open_transactions_of_a_user_get_three_quarters_of_what_the_others_leave()
             TransactionCommand::Join { id, producer: run(number, 0), joined: joined.clone(), time: TIME };
         world.transact(join) != TransactionRefusal::Full.into()
     };
+
     let opened =
         [Some("eve"), Some("bob"), None].map(|user| (0..).take_while(|number| open(user, *number)).count());
     assert_eq!(opened, [32, 8, 3], "an administrator gets the rest");
@@ -309,6 +322,7 @@ fn format_2_data_machine_bytes_never_change() {
     world.apply(owners::append_as("user:bob", 5, 0, 0));
     world.apply(init_as(Some("bob"), "idle", None, 3));
     world.apply(init("open", None, 4));
+
     let joined =
         Joined { logs: [(log(2), ELSEWHERE)].into(), consumers: [("audit".to_owned(), ELSEWHERE)].into() };
     world.transact(TransactionCommand::Join {
@@ -318,11 +332,16 @@ fn format_2_data_machine_bytes_never_change() {
         time: TIME,
     });
     world.transact(TransactionCommand::Hold { token: 77 });
-    let (aborted, open) = (permit(8, 10), Permit { follows_abort: true, ..permit(8, 11) });
+
+    let aborted = permit(8, 10);
+    let open = Permit { follows_abort: true, ..permit(8, 11) };
     for command in [append(log(1), &aborted, 0), finish(&aborted, Aborted), append(log(1), &open, 1)] {
         world.apply(command);
     }
-    let (name, permit, set) = ("billing".to_owned(), Box::new(open), vec![(log(1), offset(5, "note"))]);
+
+    let name = "billing".to_owned();
+    let permit = Box::new(open);
+    let set = vec![(log(1), offset(5, "note"))];
     world.apply(Command::Consumers {
         term: Term(1),
         command: ConsumerCommand::Stage { name, claim: 1, permit, set },

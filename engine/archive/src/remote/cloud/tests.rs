@@ -82,6 +82,7 @@ async fn each_refusal_gets_its_error() {
             ObjectError::Rejected { object: object(), said: said("InvalidRequest") },
         ),
     ];
+
     for (status, code, expected) in cases {
         let cloud = bucket(vec![refusal(status, code)]).await;
         assert_eq!(cloud.get("x", 10).await, Err(expected));
@@ -102,7 +103,8 @@ async fn an_operation_is_repeated_while_the_server_is_overloaded() {
 async fn a_long_object_is_refused_before_it_is_read() {
     let endless = "HTTP/1.1 200 OK\r\ncontent-length: 99999999999999\r\n\r\n".to_owned();
     let cloud = bucket(vec![endless]).await;
-    let (object, len) = ("s3://logs/prod/x".to_owned(), 99_999_999_999_999);
+    let object = "s3://logs/prod/x".to_owned();
+    let len = 99_999_999_999_999;
     assert_eq!(cloud.get("x", 4).await, Err(ObjectError::TooLong { object, len, bytes_max: 4 }));
 }
 
@@ -129,12 +131,14 @@ async fn removing_a_missing_object_succeeds() {
             refusal("404 Not Found", "NoSuchBucket"),
         ]
     };
+
     let endpoint = server(answers()).await;
     let settings = [
         ("google_base_url", endpoint.as_str()),
         ("google_allow_http", "true"),
         ("google_bearer_token", SECRET),
     ];
+
     for cloud in [bucket(answers()).await, Cloud::google(&settings, "logs", String::new()).unwrap()] {
         cloud.delete("x").await.unwrap();
         cloud.delete("x").await.unwrap();
@@ -155,6 +159,7 @@ async fn a_deletion_in_azure_has_the_status_of_its_part_of_the_batch() {
             &format!("--part\r\n{part}--part--\r\n"),
         )
     };
+
     let statuses = [
         "503 The server is busy.",
         "404 The specified blob does not exist.",
@@ -162,6 +167,7 @@ async fn a_deletion_in_azure_has_the_status_of_its_part_of_the_batch() {
         "403 This request is not authorized.",
         "409 The blob is immutable.",
     ];
+
     let endpoint = server(statuses.map(batch).to_vec()).await;
     let settings = [
         ("azure_endpoint", endpoint.as_str()),
@@ -169,6 +175,7 @@ async fn a_deletion_in_azure_has_the_status_of_its_part_of_the_batch() {
         ("account_name", "test"),
         ("access_key", "a2V5"),
     ];
+
     let cloud = Cloud::azure(&settings, "logs", String::new()).unwrap();
     assert_eq!(cloud.delete("x").await, Ok(()));
     assert!(matches!(cloud.delete("x").await, Err(ObjectError::NoBucket { .. })));
@@ -200,7 +207,8 @@ async fn the_code_decides_whether_a_refused_upload_is_repeated() {
 #[tokio::test(start_paused = true)]
 async fn a_server_that_hangs_causes_an_error_within_a_minute() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (cloud, began) = (bucket_at(&format!("http://{}", listener.local_addr().unwrap())), Instant::now());
+    let cloud = bucket_at(&format!("http://{}", listener.local_addr().unwrap()));
+    let began = Instant::now();
     assert!(cloud.get("x", 4).await.unwrap_err().is_worth_a_retry());
     assert!(began.elapsed() <= Duration::from_secs(66), "{:?}", began.elapsed());
 }

@@ -50,10 +50,12 @@ impl Binding {
                 read => read.map(|noted| noted == path),
             }
         };
+
         match storage.list(&root.join(CLUSTERS)) {
             Err(error) if is_gone(&error) => return storage.list(&root).and(was_used),
             listed => drop(listed?),
         }
+
         self.is_seen.store(true, Ordering::SeqCst);
         if !self.is_noted.swap(true, Ordering::SeqCst) {
             // A full disk must not stop the uploads that free it. The next operation tries again.

@@ -33,12 +33,14 @@ fn a_power_cut_leaves_a_complete_object_or_none() {
             disk.stop_at(disk.changes() + changes);
             let stored = directory(&disk).store(NAME, CONTENT);
             disk.crash(Crash::PowerCut { seed });
+
             let after = directory(&disk);
             let listed = after.files("").unwrap();
             assert!(stored.is_err() || !listed.is_empty(), "a stored object is durable");
             for object in &listed {
                 assert_eq!((object.name.as_str(), read(&after, NAME).as_slice()), (NAME, CONTENT));
             }
+
             after.store(NAME, CONTENT).unwrap();
             assert_eq!(read(&after, NAME), CONTENT);
             if stored.is_ok() {
@@ -67,13 +69,16 @@ fn a_removed_object_stays_removed_after_a_power_cut() {
 #[test]
 fn two_writers_of_one_object_do_not_disturb_each_other() {
     let disk = formatted(1);
-    let (one, unfinished) = (directory(&disk), PathBuf::from("/archive/cluster/logs/7/3/segment.json.tmp"));
+    let one = directory(&disk);
+    let unfinished = PathBuf::from("/archive/cluster/logs/7/3/segment.json.tmp");
     disk.create_dir(parent(&unfinished)).unwrap();
+
     // The other writer has written half of the object, and stays alive with an open file.
     let other = disk.open(&unfinished, OpenMode::CreateNew).unwrap();
     other.write_at(Position::ZERO, &[&CONTENT[..20]]).unwrap();
     assert!(one.files("").unwrap().is_empty(), "an unfinished object is not listed");
     one.store(NAME, CONTENT).unwrap();
+
     // It continues in what is now the finished object.
     other.write_at(Position(20), &[&CONTENT[20..]]).unwrap();
     other.truncate(wide(CONTENT.len())).unwrap();
@@ -88,6 +93,7 @@ fn a_listing_is_sorted_and_limited_to_its_folder() {
     for name in ["b/2", "a/x/1", "b/10", "ab/1"] {
         directory.store(name, CONTENT).unwrap();
     }
+
     let names = |prefix: &str| -> Vec<String> {
         directory.files(prefix).unwrap().into_iter().map(|object| object.name).collect()
     };
@@ -114,6 +120,7 @@ fn an_empty_mount_point_is_not_the_archive() {
     for dir in ["/data", "/other"] {
         create_dir_durably(disk.storage().as_ref(), Path::new("/"), Path::new(dir)).unwrap();
     }
+
     let boot = |root: &str| Directory::new(disk.storage(), PathBuf::from(root)).bound_to(Path::new("/data"));
     let put = |node: &Directory, name: &str| node.checked(name, || node.store(name, CONTENT));
     put(&boot("/archive"), "clusters/one").unwrap();

@@ -80,6 +80,7 @@ fn two_bad_copies_are_refused_and_left_alone() {
     for name in COPIES {
         disk.flip_bit(&copy(name), Position(50), 7).unwrap();
     }
+
     let before = disk.fingerprint();
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, IdentityError::BothBad { .. }), "{error}");

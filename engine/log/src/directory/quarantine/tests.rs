@@ -59,6 +59,7 @@ fn format_1_names_and_notes_never_change() {
         to.quarantine_file(&disk, Path::new(SEGMENT), "its name is not ours", TimestampMs(DAY + 1)).unwrap();
     let name = "/data/quarantine/0000000002-00000086400001-logs-7-0-00000000000000000000.seg.piece";
     assert_eq!(moved.path, Path::new(name));
+
     let note = include_str!("../../../testdata/format-1/quarantine-file.note");
     assert_eq!(text(&disk, &note_of(&moved.path)), note);
     // Files with such names are recognized as pieces, oldest first.
@@ -87,10 +88,12 @@ fn an_original_with_unreadable_bytes_stays_on_its_file_system() {
     let disk = disk();
     disk.mount(Path::new("/data/logs"));
     disk.spoil(Path::new(SEGMENT), 0..4).unwrap();
+
     let quarantined =
         quarantine(1000).quarantine_file(&disk, Path::new(SEGMENT), "misplaced", TimestampMs(5));
     let piece = quarantined.unwrap().path;
     disk.crash(Crash::LoseUnsynced);
+
     let kept = Path::new("/data/logs/unread").join(piece.file_name().unwrap());
     let files = disk.files();
     assert!(files.contains(&piece) && files.contains(&kept), "{files:?}");
@@ -106,6 +109,7 @@ fn too_many_bytes_evict_the_oldest_and_say_so() {
     let first = cut_tail(&disk, &quarantine(40), 1);
     let second = cut_tail(&disk, &quarantine(40), 2);
     assert_eq!((&first.evicted, &second.evicted), (&vec![], &vec![]));
+
     let third = cut_tail(&disk, &quarantine(40), 3);
     let gone = Evicted { path: first.path.clone(), bytes: 16 };
     assert_eq!(third.evicted, [gone]);
@@ -149,6 +153,7 @@ fn a_full_disk_is_an_error_before_anything_is_cut() {
     let disk = disk();
     let before = text(&disk, Path::new(SEGMENT));
     disk.inject(Fault::next(Operation::Write, Failure::NoSpace).on_path(".piece"));
+
     let at = (Position(6), Position(22));
     let error = quarantine(1000)
         .quarantine_range(&disk, Path::new(SEGMENT), at.0, at.1, "torn", TimestampMs(1))
@@ -181,9 +186,11 @@ fn a_piece_that_cannot_be_sized_does_not_keep_others_out() {
     let dir = data.join("quarantine");
     disk.create_dir(&dir).unwrap();
     rustix::fs::symlink("nowhere", dir.join("0000000001-00000000000001-link.piece")).unwrap();
+
     let pipe = dir.join("0000000002-00000000000001-pipe.piece");
     let mode = rustix::fs::Mode::RUSR;
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, mode, 0).unwrap();
+
     let file = disk.open(&data.join("torn.seg"), OpenMode::CreateNew).unwrap();
     file.write_at(Position(0), &[b"torn"]).unwrap();
     let quarantine = Quarantine::new(data, Limits { bytes_max: 3, is_permanent: false });
@@ -232,6 +239,7 @@ fn concurrent_threads_get_one_piece_each_and_evict_none() {
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     assert!(pieces.iter().all(|piece| text(&disk, piece) == "then a torn tail"));
+
     pieces.sort();
     pieces.dedup();
     assert_eq!(pieces.len(), 80);

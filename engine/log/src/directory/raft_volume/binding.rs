@@ -67,6 +67,7 @@ impl Binding {
         if from.get::<u32>("crc32c")? != crc32c::crc32c(from.left()) {
             return Err(MalformedField { field: "crc32c", problem: "does not match" });
         }
+
         from.only("format", FORMAT)?;
         from.only("reserved", 0_u16)?;
         let binding = Self {
@@ -91,7 +92,8 @@ impl Binding {
 
     /// Replaces the file `name` in `dir`, durably. On a full disk it uses the reserve of `dir`.
     pub(super) fn write(&self, storage: &dyn Storage, dir: &Path, name: &str) -> Result<(), OpenError> {
-        let (path, bytes) = (dir.join(name), self.encode());
+        let path = dir.join(name);
+        let bytes = self.encode();
         let written = match replace_file(storage, &path, &bytes) {
             Err(error) if is_full(&error) && give_away(storage, dir) => replace_file(storage, &path, &bytes),
             written => written,

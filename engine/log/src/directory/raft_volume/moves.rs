@@ -36,12 +36,14 @@ pub fn to_volume(
     now: TimestampMs,
 ) -> Result<(), OpenError> {
     let _lock = lock_stopped(storage, data_dir)?;
-    let (dir, log) = (absolute(dir)?, data_dir.join(LOG));
+    let dir = absolute(dir)?;
+    let log = data_dir.join(LOG);
     match end_move(storage, data_dir, now)? {
         Some(bound) if bound == dir => return Ok(()),
         Some(bound) => return Err(unusable(&bound, "has the raft log: move it back first")),
         None => {}
     }
+
     let has_log = exists(storage, &log)?;
     if has_log && !is_plain_directory(storage, data_dir, &log)? {
         return Err(unusable(
@@ -49,6 +51,7 @@ pub fn to_volume(
             "is a link or a mount point: copy its files into a plain directory there",
         ));
     }
+
     let _volume_lock = lock_unused(storage, data_dir, &dir)?;
     // The new boot epoch distinguishes this binding from all earlier ones.
     let binding = Binding::new(&Identity::open(storage, data_dir)?.identity, dir);
@@ -60,6 +63,7 @@ pub fn to_volume(
     if exists(storage, &dir.join(LOG))? {
         quarantine(storage, dir, LOG, "an earlier move has left this copy of the raft log", now)?;
     }
+
     copy_log(storage, data_dir, dir)?;
     rename(storage, dir, COPY, LOG)?;
     remove(storage, data_dir, COPY)?;
@@ -87,11 +91,13 @@ pub fn back(storage: &dyn Storage, data_dir: &Path, now: TimestampMs) -> Result<
     } else {
         remove(storage, data_dir, LOG)?;
     }
+
     // The owner goes first. Beside it, another data directory would take the raft log for lost.
     [OWNER, COPY, "reserve"].into_iter().try_for_each(|name| remove(storage, &dir, name))?;
     if !has_log {
         return Ok(());
     }
+
     match quarantine(storage, &dir, LOG, &format!("it was moved back to {}", data_dir.display()), now) {
         // A full volume is a reason for this move.
         Err(OpenError::Io { source, .. }) if is_full(&source) => Ok(()),
@@ -114,11 +120,13 @@ pub fn give_up(storage: &dyn Storage, data_dir: &Path, now: TimestampMs) -> Resu
         }
         Err(error) => error,
     };
+
     // The error may concern the data directory, whose own raft log must stay.
     let binding = if exists(storage, &data_dir.join(LOG))? { LOG } else { MOVING };
     if !matches!(kind(storage, &data_dir.join(binding)), Ok(EntryKind::File)) {
         return Err(error);
     }
+
     sync(storage, data_dir)?;
     // The binding goes last, so that a repeated call finds the rest.
     for name in [COPY, MOVING, LOG] {
@@ -147,7 +155,8 @@ fn is_plain_directory(storage: &dyn Storage, data_dir: &Path, log: &Path) -> Res
 /// Copies [`LOG`] of the directory `from` to [`COPY`] of the directory `to`, durably.
 fn copy_log(storage: &dyn Storage, from: &Path, to: &Path) -> Result<(), OpenError> {
     remove(storage, to, COPY)?;
-    let (log, copy) = (from.join(LOG), to.join(COPY));
+    let log = from.join(LOG);
+    let copy = to.join(COPY);
     copy_to(storage, &log, &copy, Unreadable::Refuse).map_err(failed(&copy, "copy the raft log"))?;
     sync(storage, to)
 }

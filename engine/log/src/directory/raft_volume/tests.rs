@@ -104,6 +104,7 @@ fn format_1_binding_bytes_never_change() {
         node: NodeId(2),
         boot_epoch: BootEpoch(5),
     };
+
     let new = Binding::new(&identity, volume().to_path_buf());
     let golden = Binding { renewed: Incarnation(4), previous: BootEpoch(4), ..new };
     let bytes = include_bytes!("../../../testdata/format-1/raft-volume.bin");
@@ -132,7 +133,8 @@ fn a_setting_that_was_added_removed_or_changed_is_refused() {
 
 #[test]
 fn a_missing_or_empty_volume_is_refused_until_it_is_back() {
-    let (disk, away) = (used(Some(volume())), Path::new("/fast/away"));
+    let disk = used(Some(volume()));
+    let away = Path::new("/fast/away");
     disk.rename(volume(), away).unwrap();
     refuses(&disk, "E0231", || start(&disk, data(), NODE, Some(volume())));
     disk.create_dir(volume()).unwrap();
@@ -145,7 +147,8 @@ fn a_missing_or_empty_volume_is_refused_until_it_is_back() {
 
 #[test]
 fn a_new_data_directory_needs_an_empty_volume_of_its_own() {
-    let (disk, new) = (used(Some(volume())), Path::new("/new"));
+    let disk = used(Some(volume()));
+    let new = Path::new("/new");
     refuses(&disk, "E0232", || start(&disk, new, NODE, Some(volume())));
     for dir in ["/fast/missing", "/fast", "/new/raft", "/data"] {
         refuses(&disk, "E0234", || start(&disk, new, NODE, Some(Path::new(dir))));
@@ -168,7 +171,8 @@ fn the_volume_of_another_cluster_node_or_incarnation_is_refused() {
 
 #[test]
 fn a_damaged_binding_is_refused_until_the_other_one_is_copied() {
-    let (one, other) = (data().join(LOG), volume().join(OWNER));
+    let one = data().join(LOG);
+    let other = volume().join(OWNER);
     for (damaged, intact) in [(&one, &other), (&other, &one)] {
         let disk = used(Some(volume()));
         disk.flip_bit(damaged, Position(85), 0).unwrap();
@@ -209,7 +213,8 @@ fn an_opening_recovers_from_every_crash_and_outdates_each_earlier_copy_of_either
     let opened = |disk: &SimDisk| open(disk, data()).is_ok();
     after_each_crash(&used(Some(volume())), opened, |crashed| {
         for (dir, name) in [(volume(), OWNER), (data(), LOG)] {
-            let (disk, path) = (crashed.fork(), dir.join(name));
+            let disk = crashed.fork();
+            let path = dir.join(name);
             let old = read_whole(&disk, &path, 4096).unwrap();
             complete_log(&disk);
             replace_file(&disk, &path, &old).unwrap();
@@ -231,10 +236,12 @@ fn an_opening_uses_the_reserve_of_a_full_disk_or_volume() {
 
 #[test]
 fn a_move_back_of_a_copied_data_directory_keeps_the_raft_log_of_the_original() {
-    let (disk, copy) = (used(Some(volume())), Path::new("/copy"));
+    let disk = used(Some(volume()));
+    let copy = Path::new("/copy");
     copy_to(&disk, data(), copy, Unreadable::Refuse).unwrap();
     moves::back(&disk, copy, NOW).unwrap();
     refuses(&disk, "E0231", || open(&disk, data()));
+
     // The steps of docs/errors/E0231.md.
     let piece = copies(&disk).into_iter().find(|path| is_kept(path, volume())).unwrap();
     disk.rename(&piece, &volume().join(LOG)).unwrap();
@@ -254,6 +261,7 @@ fn the_copy_of_an_interrupted_move_is_kept_if_the_volume_or_its_raft_log_is_lost
             refuses(&disk, "E0231", || moves::to_volume(&disk, data(), volume(), NOW));
             moves::give_up(&disk, data(), NOW).unwrap();
         }
+
         open(&disk, data()).unwrap();
         let left = copies(&disk);
         assert!(matches!(left.as_slice(), [piece] if is_kept(piece, data())), "{left:?}");
@@ -281,7 +289,8 @@ fn a_move_frees_the_old_place() {
 
 #[test]
 fn only_a_volume_that_is_gone_can_be_given_up_and_it_does_not_return() {
-    let (disk, away) = (used(Some(volume())), Path::new("/fast/away"));
+    let disk = used(Some(volume()));
+    let away = Path::new("/fast/away");
     refuses(&disk, "E0234", || moves::give_up(&disk, data(), NOW));
     disk.rename(volume(), away).unwrap();
     moves::give_up(&disk, data(), NOW).unwrap();

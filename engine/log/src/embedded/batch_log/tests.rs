@@ -50,6 +50,7 @@ fn outcomes_of_a_group(fault: Fault) -> (SimDisk, BatchLog, Vec<Answer>) {
     let disk = SimDisk::new(1);
     let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(2) };
     format(&disk.storage(), Path::new("/data"), new).unwrap();
+
     let log = open(&disk);
     let queue = Queue::new(LOG, Arc::default());
     let batches = [1, 2, 3].map(batch);
@@ -58,6 +59,7 @@ fn outcomes_of_a_group(fault: Fault) -> (SimDisk, BatchLog, Vec<Answer>) {
     disk.inject(fault);
     log.commit(&mut group);
     disk.clear_faults();
+
     let answer = |outcome: &Outcome| match outcome {
         Ok(appended) => Ok(appended.map(|appended| appended.base_offset)),
         Err(error) => Err(error.to_string()),
@@ -79,6 +81,7 @@ fn a_batch_that_finds_the_disk_full_fails_alone_in_its_group() {
     assert_eq!(third, Some(Ok(Some(Offset(1)))));
     assert_eq!(synced, Some(Ok(None)));
     assert_eq!(numbers(&log), [1, 3]);
+
     drop(log);
     disk.crash(Crash::LoseUnsynced);
     assert_eq!(numbers(&open(&disk)), [1, 3], "what was acknowledged is durable");
@@ -95,6 +98,7 @@ fn a_group_in_which_a_write_failed_promises_nothing_that_may_be_gone() {
         .collect();
     assert!(answers.iter().skip(1).all(|answer| matches!(answer, Some(Err(_)))), "{answers:?}");
     assert!(log.append_durable(&batch(4), NOW).is_err(), "fenced");
+
     drop(log);
     disk.crash(Crash::LoseUnsynced);
     let there = numbers(&open(&disk));
@@ -109,6 +113,7 @@ fn after_a_failed_write_no_thread_of_the_group_hears_that_nothing_was_written() 
     let disk = SimDisk::new(1);
     let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(2) };
     format(&disk.storage(), Path::new("/data"), new).unwrap();
+
     let options = Options { reserve_bytes: 0, ..Options::new(NOW) };
     let engine = Engine::open(disk.storage(), Path::new("/data"), options).unwrap();
     let log = engine.open_log(LOG, LogConfig { segment_bytes: 1 << 20, ..CONFIG }).unwrap().0;
@@ -118,6 +123,7 @@ fn after_a_failed_write_no_thread_of_the_group_hears_that_nothing_was_written() 
     let write = Fault::next(Operation::Write, Failure::Io).on_path(".seg");
     disk.inject(Fault { written: Written::All, ..write });
     log.commit(&mut group);
+
     for pending in &group.pending {
         let answer = pending.outcome.as_ref().unwrap();
         assert!(
@@ -125,6 +131,7 @@ fn after_a_failed_write_no_thread_of_the_group_hears_that_nothing_was_written() 
             "{answer:?}"
         );
     }
+
     drop((group, log, engine));
     disk.crash(Crash::ProcessOnly);
     assert_eq!(numbers(&open(&disk)), [1, 2, 3], "they are there");
@@ -171,11 +178,13 @@ fn a_panic_within_an_append_fences_the_log() {
         let disk = SimDisk::new(1);
         let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(2) };
         format(&disk.storage(), Path::new("/data"), new).unwrap();
+
         let options = Options { reserve_bytes: 0, ..Options::new(NOW) };
         let engine = Engine::open(disk.storage(), Path::new("/data"), options).unwrap();
         let log = engine.open_log(LOG, LogConfig::default()).unwrap().0;
         log.append_durable(&batch(1), NOW).unwrap();
         log.state().writer.active.as_mut().unwrap().file = Arc::new(PanickingFile);
+
         let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| append(&log)));
         assert!(panicked.is_err(), "way {number} writes");
         let next = log.append_durable(&batch(2), NOW);

@@ -65,6 +65,7 @@ impl ServedCopy {
             let rest = self.trailer.slice(narrow(from).min(TRAILER_BYTES)..);
             return Ok(rest.slice(..rest.len().min(bytes_max)));
         }
+
         let len = narrow(self.file_bytes - position).min(bytes_max);
         Ok(self.source.file.read(Position(position), len)?.into())
     }
@@ -95,8 +96,8 @@ pub struct FetchedCopy {
 impl FetchedCopy {
     /// Creates an empty file with the temporary name of this offset.
     pub(super) fn create(shared: &LogShared, name: Offset) -> Result<Self, LogError> {
-        let (storage, path) =
-            (Arc::clone(&shared.core.storage), shared.path.join(segment::temporary_name(name)));
+        let storage = Arc::clone(&shared.core.storage);
+        let path = shared.path.join(segment::temporary_name(name));
         match shared.create_dir().and_then(|()| create_anew(storage.as_ref(), &path)) {
             Ok(file) => Ok(Self { storage, path, file, bytes: 0 }),
             Err(source) => Err(LogError::Io { path, action: "create the copy of a segment", source }),

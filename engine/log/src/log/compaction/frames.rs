@@ -41,6 +41,7 @@ impl Frames {
         let Some(segment) = segment.filter(|_| sealed_end.is_some_and(|sealed| end <= sealed)) else {
             return Ok(None);
         };
+
         shared.inspect(&segment)?;
         let source = shared.open_segment(&segment)?;
         let header = segment::read_header(source.file.as_ref())
@@ -61,12 +62,15 @@ impl Frames {
         bytes_max: u64,
         mut take: impl FnMut(&Walked, Bytes) -> Result<ControlFlow<()>, CompactionError>,
     ) -> Result<u64, CompactionError> {
-        let (source, from, limit) = (Arc::clone(&self.source), self.left.start, self.left.end.get());
+        let source = Arc::clone(&self.source);
+        let from = self.left.start;
+        let limit = self.left.end.get();
         let mut walk =
             Walk::new(source.file.as_ref(), shared.tag, Depth::Full, from, limit, Some(self.expected));
         let failed = |error| read_failed(&self.segment, "walk the segment", error);
         let damaged = |at: Offset| ReadError::Damaged { log: shared.id, range: at..self.end };
         let mut bytes = 0;
+
         while self.left.start < self.left.end && bytes < bytes_max.max(1) {
             let Step::Frame(walked) = walk.step().map_err(failed)? else {
                 return Err(damaged(self.expected.offset).into());
@@ -78,6 +82,7 @@ impl Frames {
             self.left.start = walked.end();
             self.expected = Expected { offset: walked.ends(), chain: walked.header.chain };
         }
+
         if bytes == 0 && self.expected.offset != self.end {
             return Err(damaged(self.expected.offset).into());
         }

@@ -46,11 +46,13 @@ impl Keys {
         if role == Role::Ended(TransactionEnd::Aborted) {
             return Ok(());
         }
+
         let records = match Records::of(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
             Ok(records) => records,
             Err(error) if error.is_codec_missing() => return Err(error.into()),
             Err(_) => return Ok(()),
         };
+
         for record in records {
             let_others_run(&record);
             if let Some(key) = &record.key {

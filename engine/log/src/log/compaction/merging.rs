@@ -72,11 +72,13 @@ impl Merge {
     /// An offset in the next segment that needs the file of another replica. `None` if no damage is left below `goal`.
     /// Above it, all replicas have the same files.
     pub fn next_segment(&mut self, goal: CompactionGoal) -> Option<Offset> {
-        let (damage, keys) = (self.reader.file_damage(), self.reader.compacted().keys);
+        let damage = self.reader.file_damage();
+        let keys = self.reader.compacted().keys;
         let is_damaged = |part: Range<Offset>| {
             damage.iter().any(|range| range.start.max(part.start) < range.end.min(part.end))
         };
         self.next = self.next.max(self.reader.shared.view().first_kept());
+
         while is_damaged(self.next..goal.keys.min(self.reader.shared.view().end)) {
             let end = self.segment_end();
             let may_lack_tombstone = is_damaged(self.next.max(keys)..goal.tombstones);
@@ -137,9 +139,11 @@ impl Merge {
         let fits = (header.cluster, header.log) == (shared.core.identity.cluster, shared.id)
             && offsets.contains(&self.next)
             && shared.view().segments.bases_within(offsets.start, offsets.end).is_empty();
+
         if !fits {
             return Ok(None);
         }
+
         let old = open_own(shared, header.base)?;
         let own_file = old.as_ref().map(|(segment, open)| (open.file.as_ref(), segment.facts().end_position));
         let own_header =
@@ -147,6 +151,7 @@ impl Merge {
         if own_header.is_some_and(|own| own.chain_start != header.chain_start) {
             return Ok(None);
         }
+
         let is_same = own_header.is_some_and(|own| own.digest == header.digest);
         let mut sources = Sources {
             own: own_file.map(|(file, end)| Source::new(shared, file, end)).transpose().map_err(failed)?,
@@ -154,10 +159,13 @@ impl Merge {
             choice: Choice::new(goal, self.reader.compacted(), other.keys, is_same, self.compacted_to),
             equals_other: true,
         };
-        let (keys, mut output) = (Keys::new(0, 0), Output::new(shared, &header));
+
+        let keys = Keys::new(0, 0);
+        let mut output = Output::new(shared, &header);
         let rules =
             Rules { reader: &self.reader, keys: &keys, tombstones: self.reader.compacted().tombstones };
         output.change()?;
+
         let mut at = Expected { offset: header.base, chain: header.chain_start };
         while at.offset < offsets.end {
             let Some((walked, batch)) = sources.frame(at).map_err(failed)? else { return Ok(None) };
@@ -168,6 +176,7 @@ impl Merge {
             } else {
                 output.frame(walked.header, &batch)?;
             }
+
             at = Expected { offset: walked.ends(), chain: walked.header.chain };
             if let Some(own) = &mut sources.own
                 && own.contradicts(at, offsets.end).map_err(failed)?
@@ -175,12 +184,14 @@ impl Merge {
                 return Ok(None);
             }
         }
+
         let compacted_to = sources.choice.compacted_to;
         let is_damaged = |range: &Range<Offset>| range.start < offsets.end && offsets.start < range.end;
         let helps = compacted_to >= goal.tombstones || self.reader.file_damage().iter().any(is_damaged);
         if at.offset != offsets.end || !helps {
             return Ok(None);
         }
+
         let is_plain_copy = own_header.is_none() && sources.equals_other && rules.tombstones <= offsets.start;
         // No compaction has changed these frames. They may still have gaps, if the log is a copy of a compacted one.
         let is_original = header.digest.is_none() && (is_same || is_plain_copy);
@@ -197,14 +208,17 @@ impl Merge {
         &mut self,
         merged: &mut MergedSegment,
     ) -> Result<Option<Vec<Range<Offset>>>, CompactionError> {
-        let (shared, offsets) = (&self.reader.shared, merged.offsets.clone());
+        let shared = &self.reader.shared;
+        let offsets = merged.offsets.clone();
         if shared.replace_segment(offsets.clone(), merged.old.as_ref(), merged.output.path())?
             != Replaced::Yes
         {
             return Ok(None);
         }
+
         merged.output.replaced();
-        (self.next, self.compacted_to) = (offsets.end, merged.compacted_to);
+        self.next = offsets.end;
+        self.compacted_to = merged.compacted_to;
         Ok(Some(shared.forget_damage(&offsets)))
     }
 }
@@ -313,6 +327,7 @@ impl<'a> Source<'a> {
         while self.current.is_some_and(|frame| frame.ends() <= at.offset) {
             self.current = self.walk.next_valid()?;
         }
+
         let Some(frame) = self.current.filter(|frame| frame.begins() <= at.offset) else { return Ok(None) };
         let batch = self.walk.batch_bytes(&frame)?;
         let continues =

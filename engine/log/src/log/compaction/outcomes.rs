@@ -53,7 +53,9 @@ impl Lookup {
         if !self.known.reaches(base) {
             self.known = Outcomes::search(base);
         }
-        let (from, end) = (self.known.next(), self.reader.end());
+
+        let from = self.known.next();
+        let end = self.reader.end();
         self.reader.search_outcomes(&mut self.known, narrow(bytes_max))?;
         if self.known.of(producer, base).is_some() {
             self.wanted = None;

@@ -113,6 +113,7 @@ impl Output {
         if !matches!(self.file, FileState::Same) {
             return Ok(());
         }
+
         let file = create_anew(self.storage.as_ref(), &self.path)
             .map_err(|error| self.failed("create the compacted segment", error))?;
         let left = FIRST_FRAME.get()..self.summary.end_position.get();
@@ -127,7 +128,9 @@ impl Output {
         if len == 0 {
             return Ok(0);
         }
-        let (at, end) = (left.start, left.start + len);
+
+        let at = left.start;
+        let end = left.start + len;
         let copied = source.read(Position(at), narrow(len)).and_then(|bytes| match source.refused(at..end) {
             // The bytes were verified before, but the disk may refuse them now.
             Some(refused) => Err(io::Error::other(refused)),
@@ -135,6 +138,7 @@ impl Output {
         });
         let is_due = end == left.end || end / wide(STEP) > at / wide(STEP);
         let copied = copied.and_then(|()| if is_due { file.sync() } else { Ok(()) });
+
         left.start = end;
         self.written += len;
         copied.map(|()| len).map_err(|error| self.failed("copy the beginning of the segment", error))
@@ -158,6 +162,7 @@ impl Output {
         self.summary.take(&Walked { position, header, batch: BatchFacts::decode(batch) });
         self.digest = self.digest.with(&header);
         self.lacks_records |= header.kind == COMPACTED;
+
         if let FileState::Open { pending, .. } = &mut self.file {
             pending.extend_from_slice(&header.encode());
             pending.extend_from_slice(batch);

@@ -58,20 +58,24 @@ impl LogShared {
             if self.not_ended(&view).is_err() || !is_current {
                 return Ok(Replaced::Gone);
             }
+
             // Locked during the rename, so that no reader uses the facts of this segment for the new file.
             let mut locked = old.map(|(segment, file)| (segment.facts(), file));
             if locked.as_ref().is_some_and(|(facts, _)| facts.inspection != Inspection::Done) {
                 return Ok(Replaced::Waiting);
             }
+
             self.core.storage.rename(from, &path).map_err(failed("replace"))?;
             if let Some((facts, file)) = &mut locked {
                 facts.replaced = Some(Arc::clone(file));
             }
+
             drop(locked);
             self.core.open_files.close((self.id, base));
             view.segments.replace(base);
             Ok(Replaced::Yes)
         };
+
         let swapped =
             self.core.sessions.while_open(self.id, self.session, swap).unwrap_or(Ok(Replaced::Gone))?;
         if swapped == Replaced::Yes {

@@ -81,6 +81,7 @@ impl Rules<'_> {
             let is_old_commit = end == Some(TransactionEnd::Committed) && last < self.tombstones;
             return Ok(if is_old_commit { Left::Nothing } else { Left::All });
         }
+
         let plain = self.reader.decrypt(stored.clone())?;
         let settled = match role {
             Role::Outside => None,
@@ -94,10 +95,12 @@ impl Rules<'_> {
             Err(RetainError::Read(error)) if !error.is_codec_missing() => None,
             Err(error) => return Err(error.into()),
         };
+
         let count = changed.as_ref().map_or(batch.count(), AnyBatch::count);
         if count == 0 && (last < self.tombstones || !has_sequence) {
             return Ok(Left::Nothing);
         }
+
         // Another producer may have compressed it better. A batch above the limit could never be read again.
         let fits = |changed: &AnyBatch| changed.bytes().len() <= BatchLimits::CAP.batch_bytes_max;
         let Some(changed) = changed.filter(fits).or(settled) else { return Ok(Left::All) };
@@ -164,17 +167,23 @@ impl Rewriting {
         lookup: &mut Lookup,
         bytes_max: u64,
     ) -> Result<CompactionStep, CompactionError> {
-        let (frames, producers, output) = (&mut self.frames, &mut self.producers, &mut self.output);
-        let (source, end) = (Arc::clone(&frames.source), frames.left.end);
+        let frames = &mut self.frames;
+        let producers = &mut self.producers;
+        let output = &mut self.output;
+        let source = Arc::clone(&frames.source);
+        let end = frames.left.end;
+
         if producers.read_to < end {
             let read = producers.read_on(source.file.as_ref(), shared.tag, end, bytes_max);
             let bytes = read.map_err(|error| read_failed(&frames.segment, "walk the segment", error))?;
             return Ok(CompactionStep::Working { read: bytes, written: 0 });
         }
+
         let copied = output.copy(source.file.as_ref(), bytes_max)?;
         if copied > 0 {
             return Ok(CompactionStep::Working { read: copied, written: copied });
         }
+
         let before = output.written();
         let read = frames.read(shared, bytes_max, |walked, batch| {
             let offsets = walked.begins()..walked.ends();
@@ -183,14 +192,17 @@ impl Rewriting {
                 output.gap(offsets, walked.header);
                 return Ok(ControlFlow::Continue(()));
             }
+
             let Some(role) = lookup.role(offsets.start, &batch) else { return Ok(ControlFlow::Break(())) };
             rules.write(output, walked, &batch, role, producers.ends_with(walked))?;
             Ok(ControlFlow::Continue(()))
         })?;
+
         if read > 0 {
             let written = output.written() - before;
             return Ok(CompactionStep::Working { read, written });
         }
+
         let Some(path) = output.finish(&frames.header)? else { return Ok(CompactionStep::Done) };
         let old = (Arc::clone(&frames.segment), source);
         match shared.replace_segment(frames.segment.base..frames.end, Some(&old), path)? {

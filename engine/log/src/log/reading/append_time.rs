@@ -15,7 +15,9 @@ impl LogReader {
     /// # Errors
     /// As [`LogReader::read`].
     pub fn append_time_from(&self, from: Offset) -> Result<Option<TimestampMs>, ReadError> {
-        let (shared, end, mut at) = (&self.shared, self.end(), from);
+        let shared = &self.shared;
+        let end = self.end();
+        let mut at = from;
         // Each round passes a gap, which has at least one offset.
         while at < end {
             let (segment, start, next_base) = {
@@ -26,10 +28,12 @@ impl LogReader {
             let Some(segment) = segment.filter(|_| at >= start) else {
                 return Err(ReadError::OutOfRange { log: shared.id, asked: from, start, end });
             };
+
             shared.inspect(&segment)?;
             if segment.facts().end <= at {
                 return Err(ReadError::Damaged { log: shared.id, range: at..next_base });
             }
+
             let open = shared.open_segment(&segment)?;
             match shared.locate(&segment, &open, at)? {
                 Located::Frame(walked) => return Ok(Some(walked.header.append_time)),

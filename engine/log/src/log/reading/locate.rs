@@ -44,6 +44,7 @@ impl LogShared {
         if let Some(old) = replaced() {
             return Ok(old);
         }
+
         let opened = self.open_at(segment.base);
         // The file at this path may be the new one, which does not match the facts of this segment.
         if let Some(old) = replaced() {
@@ -99,6 +100,7 @@ impl LogShared {
                 if let Some(index) = open.index.get() {
                     return Ok(pick(index));
                 }
+
                 let loaded = match load_sealed(open.file.as_ref(), self.tag) {
                     Ok(Ok((_, index))) => index,
                     Ok(Err(_)) => {
@@ -135,6 +137,7 @@ impl LogShared {
                 if let Some(summary) = &facts.summary {
                     return Ok(look(summary));
                 }
+
                 let now = facts.end_position;
                 if let Some(partial) = known.take_if(|_| refused) {
                     return Ok(look(&partial));
@@ -148,6 +151,7 @@ impl LogShared {
                 }
                 (facts.end, now)
             };
+
             let summary = self.summarize(segment, file, known, end, end_position)?;
             rounds += 1;
             if rounds >= CATCH_UP_ROUNDS {
@@ -176,6 +180,7 @@ impl LogShared {
                 Summary::new(segment.base, header.map(|header| header.chain_start).unwrap_or_default())
             }
         };
+
         summary.verified = false;
         let from = summary.end_position;
         let mut walk = Walk::new(file, self.tag, Depth::Headers, from, end_position.get(), None);
@@ -183,12 +188,14 @@ impl LogShared {
             let hole = Hole::between(from, to);
             self.mark_hole(&hole, file.refused(hole.bytes.clone()).as_deref());
         };
+
         while let Some(walked) = walk.next_valid().map_err(failed)? {
             if summary.end < walked.begins() {
                 mark((summary.end, summary.end_position), (walked.begins(), walked.position));
             }
             summary.take(&walked);
         }
+
         if summary.end < end {
             mark((summary.end, summary.end_position), (end, end_position));
         }
@@ -213,6 +220,7 @@ impl LogShared {
             whole.step().map(|step| matches!(step, Step::Frame(_)))
         };
         let mut walk = Walk::new(file, self.tag, Depth::Headers, good.1, limit.get(), None);
+
         // End of the batch before `good`, according to its unverified record count.
         let mut passed: Option<(Offset, Position)> = None;
         let next_begins = loop {
@@ -225,10 +233,12 @@ impl LogShared {
                     return Ok(Located::Removed(walked));
                 }
                 if walked.is_gap() {
-                    (passed, good) = (None, (walked.ends(), walked.end()));
+                    passed = None;
+                    good = (walked.ends(), walked.end());
                 }
                 continue;
             };
+
             let begins = (batch.base_offset, walked.position);
             if batch.base_offset > offset {
                 break begins;
@@ -238,19 +248,24 @@ impl LogShared {
                 good = (batch.end(), walked.end());
                 continue;
             }
+
             // The batch's own checksum covers its record count, so verify it.
             if verifies(walked.position).map_err(failed)? {
                 return Ok(Located::Frame(walked));
             }
+
             let to = self.damage_end(segment, file, walked.position)?;
             let hole = Hole::between(begins, to);
             if to.0 > offset {
                 return Ok(Located::Damaged(hole));
             }
+
             self.mark_hole(&hole, open.file.refused(hole.bytes.clone()).as_deref());
-            (passed, good) = (None, to);
+            passed = None;
+            good = to;
             walk = Walk::new(file, self.tag, Depth::Headers, walked.end(), limit.get(), None);
         };
+
         // A batch with too few records is itself where the damage begins.
         if let Some(last) = passed
             && !verifies(last.1).map_err(failed)?
@@ -287,6 +302,7 @@ impl LogShared {
         // The record count of the damaged batch is unreliable, so it is not used.
         let mut walk = Walk::new(file, self.tag, Depth::Full, position, limit.get(), None);
         let mut next = walk.resync().map_err(failed)?;
+
         while let Some(walked) = next {
             if let Some(batch) = walked.batch {
                 return Ok((batch.base_offset, walked.position));

@@ -247,6 +247,7 @@ impl LogReader {
             self.shared.follow();
             return Some(ReadBatches { batches: Vec::new(), next: from });
         }
+
         let segment = view.segment_for(from)?;
         drop(view);
 
@@ -255,6 +256,7 @@ impl LogReader {
         if !is_active || self.shared.damage_at(from).is_some() {
             return None;
         }
+
         let span = Span { from, limit, max_bytes: max_bytes.min(READ_BYTES_MAX) };
         let read = self.shared.core.tail_cache.read(self.shared.session, span)?;
         self.shared.follow();
@@ -301,13 +303,16 @@ impl LogReader {
                 }
                 (view.segment_for(at), limit, view.next_base(at))
             };
+
             match segment.as_ref().map_or(Ok(()), |segment| self.inspect(segment, at)) {
                 Err(ReadError::OutOfRange { .. }) => continue,
                 looked => looked?,
             }
+
             if let Some(range) = self.shared.damage_at(at) {
                 return Err(ReadError::Damaged { log: self.shared.id, range });
             }
+
             let Some(segment) = segment.filter(|segment| segment.facts().end > at) else {
                 return Err(self.damaged(at, next_base));
             };
@@ -318,6 +323,7 @@ impl LogReader {
                 Err(error) => return Err(self.named_unread(&segment, at, error)),
                 Ok(read) => read,
             };
+
             if !read.batches.is_empty() {
                 return Ok(read);
             }
@@ -353,21 +359,27 @@ impl LogReader {
             if offset == Offset::ZERO {
                 return Ok(Chain::ZERO);
             }
+
             let before = Offset(offset.get().saturating_sub(1));
             (view.segment_for(before), view.segment_at(offset))
         };
+
         if let Some(chain) = begins.map(|segment| self.chain_before(&segment)).transpose()?.flatten() {
             return Ok(chain);
         }
+
         let before = Offset(offset.get().saturating_sub(1));
         if let Some(segment) = &segment {
             self.shared.inspect(segment)?;
         }
+
         let Some(segment) = segment.filter(|segment| segment.facts().end >= offset) else {
-            let (start, end) = (self.start(), self.end());
+            let start = self.start();
+            let end = self.end();
             return Err(self.out_of_range(offset, start, end));
         };
         let open = self.shared.open_segment(&segment)?;
+
         match self.shared.locate(&segment, &open, before)? {
             Located::Frame(walked) => match walked.batch {
                 Some(batch) if batch.end() == offset => Ok(walked.header.chain),
@@ -419,6 +431,7 @@ impl LogReader {
         if segment.facts().end <= segment.base {
             return Ok(None);
         }
+
         let open = self.shared.open_segment(segment)?;
         let header = segment::read_header(open.file.as_ref())
             .map_err(|source| read_failed(segment, "read the segment header", source))?;
@@ -443,16 +456,19 @@ impl LogReader {
                 return Ok(self.taken(segment, taken, next));
             }
         }
+
         let walked = match self.shared.locate(segment, &open, from)? {
             Located::Frame(walked) => walked,
             Located::Removed(gap) => return Ok(ReadBatches { batches: Vec::new(), next: gap.ends() }),
             Located::Damaged(hole) => return Err(self.damaged_in(segment, &open, hole)),
         };
         let base = walked.batch.map_or(from, |batch| batch.base_offset);
+
         // The next segment begins inside this batch, so one of the two is damaged.
         if walked.batch.is_some_and(|batch| batch.end() > limit) {
             return Err(self.damaged(base, limit));
         }
+
         let first_len = narrow(u64::from(walked.header.frame_len));
         let taken = self.take(segment, file, walked.position, first_len, Span { from: base, ..span })?;
         if taken.batches.is_empty() && taken.faulty {
@@ -460,6 +476,7 @@ impl LogReader {
             let hole = Hole::between((base, taken.position), to);
             return Err(self.damaged_in(segment, &open, hole));
         }
+
         let next = taken.next.unwrap_or(from);
         Ok(self.taken(segment, taken, next))
     }
@@ -496,7 +513,9 @@ impl LogReader {
         if !is_refusal(source) {
             return error;
         }
-        let (range, path) = (at..segment.facts().end, segment.path());
+
+        let range = at..segment.facts().end;
+        let path = segment.path();
         ReadError::Unreadable { log, range, path, said: source.to_string() }
     }
 
@@ -504,7 +523,8 @@ impl LogReader {
     fn damaged_in(&self, segment: &Segment, open: &OpenSegment, hole: Hole) -> ReadError {
         let said = open.file.refused(hole.bytes.clone());
         self.shared.mark_hole(&hole, said.as_deref());
-        let (log, range) = (self.shared.id, hole.offsets);
+        let log = self.shared.id;
+        let range = hole.offsets;
         match said {
             None => ReadError::Damaged { log, range },
             Some(said) => ReadError::Unreadable { log, range, path: segment.path(), said },
@@ -586,6 +606,7 @@ impl LogReader {
         if let Some(segment) = segment.as_ref().filter(|segment| at == segment.base) {
             self.drop_cached(segment);
         }
+
         let piece = self.verify_below(end, at, bytes_max)?;
         if let Some(segment) = segment.as_ref().filter(|_| piece.next >= end) {
             self.drop_cached(segment);
@@ -644,7 +665,8 @@ impl LogReader {
     /// # Errors
     /// [`ReadError::Io`], [`ReadError::Key`]; [`ReadError::Removed`] and [`ReadError::Reopened`] as for a read.
     pub fn offset_at_time(&self, time: TimestampMs) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
-        let (mut at, end) = (self.start(), self.end());
+        let mut at = self.start();
+        let end = self.end();
         // Handles one segment at a time: a log may have very many, and its writer waits while the
         // lock is held.
         while at < end {
@@ -694,7 +716,9 @@ impl LogReader {
         if newest.is_some_and(|newest| newest < time) {
             return Ok(None);
         }
-        let (start, end) = (self.start(), self.end());
+
+        let start = self.start();
+        let end = self.end();
         let open = self.shared.open_segment(segment)?;
         let mut newer = self.shared.batches_at_time(segment, &open, time)?;
         while let Some(batch) = newer.next()? {
@@ -704,6 +728,7 @@ impl LogReader {
             if batch.end() <= start {
                 continue;
             }
+
             let found = self.first_record(&batch, batch.base_offset.max(start), time)?;
             if found.is_some() {
                 return Ok(found);

@@ -91,6 +91,7 @@ impl TailCache {
             if !log.spend(memory) {
                 return;
             }
+
             // Readers never get a batch without records.
             if memory > self.bytes_max / BATCHES_MIN || frame.batch.record_count == 0 {
                 continue;

@@ -132,6 +132,7 @@ impl LogReader {
                     }
                 }
             }
+
             // One read passes all segments in which compaction has left no batch.
             let mut passed = at;
             while passed < piece.next {
@@ -140,6 +141,7 @@ impl LogReader {
                 passed = if next > passed { next } else { piece.next };
             }
         }
+
         let within = |known: Range<Offset>| known.start.max(from)..known.end.min(piece.next);
         let damaged = self.file_damage().into_iter().map(within).filter(|range| range.start < range.end);
         piece.bad.extend(damaged.map(|offsets| BadRange { offsets, refused: None }));
@@ -170,6 +172,7 @@ impl LogReader {
         if to < end || segment.facts().state != SegmentState::Sealed {
             return None;
         }
+
         let refused = |said: String| {
             self.shared.note_refusal(segment.base..end);
             Some(BadRange { offsets: segment.base..end, refused: Some(said) })
@@ -200,6 +203,7 @@ impl LogReader {
             // The segment was trimmed or the session has ended. The next read reports it.
             Err(_) => return Ok(true),
         };
+
         let file = open.file.as_ref();
         let whole = segment::read_header(file)?.is_some() && load_sealed(file, self.shared.tag)?.is_ok();
         match open.file.refused(0..u64::MAX) {
@@ -229,6 +233,7 @@ impl LogWriter {
             if let Some(segment) = last.filter(|segment| range.contains(&segment.base)) {
                 self.shared.check_header(&segment);
             }
+
             let mut at = range.start.max(self.shared.view().first_kept());
             while at < range.end {
                 let next = match reader.read_kept(at, READ_BYTES) {

@@ -106,6 +106,7 @@ impl Watch {
         let key = (offset, waiting.next);
         waiting.next = waiting.next.wrapping_add(1);
         waiting.who_see(visible).insert(key, callback);
+
         let ended = waiting.ended;
         drop(waiting);
         if ended {
@@ -128,6 +129,7 @@ impl Watch {
         if all.first_key_value().is_none_or(|((offset, _), _)| *offset >= end) {
             return;
         }
+
         let later = all.split_off(&(end, 0));
         let due = mem::replace(all, later);
         waiting.deferred.extend(due.into_iter().map(|(key, callback)| (visible, key, callback)));
@@ -152,7 +154,8 @@ impl Watch {
     pub(crate) fn end(&self) {
         let mut waiting = locked(&self.waiting);
         waiting.ended = true;
-        let (appended, durable) = (mem::take(&mut waiting.appended), mem::take(&mut waiting.durable));
+        let appended = mem::take(&mut waiting.appended);
+        let durable = mem::take(&mut waiting.durable);
         let stable = mem::take(&mut waiting.stable);
         drop(waiting);
         run(appended);

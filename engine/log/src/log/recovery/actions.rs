@@ -153,6 +153,7 @@ impl<'a> Recovery<'a> {
                 }
                 Piece::Gap(gap) => gap,
             };
+
             let position = Position(gap.bytes.start);
             let verdict = self.decided(gap.row, &found.path, position, gap.place, gap.error.clone());
             match (verdict, &gap.offsets, gap.fault) {
@@ -240,10 +241,12 @@ impl<'a> Recovery<'a> {
             if self.keep_copy(found, position, len, why)? {
                 self.report.cut_bytes = self.report.cut_bytes.saturating_add(bytes);
             }
+
             let io = |action| move |source| failed(path, action, source);
             found.file.truncate(position.get()).map_err(io("cut the torn tail of"))?;
             found.file.sync().map_err(io("sync after cutting"))?;
         }
+
         self.stopwatch.enter(before);
         Ok(())
     }
@@ -263,6 +266,7 @@ impl<'a> Recovery<'a> {
             self.report.zero_bytes = self.report.zero_bytes.saturating_add(bytes);
             return Ok(false);
         }
+
         let quarantined = self.core.quarantine_range(&found.path, position, Position(len), why)?;
         self.report.add_quarantined(quarantined);
         Ok(true)
@@ -294,6 +298,7 @@ impl<'a> Recovery<'a> {
         if from >= to || seeded!(SkipKeptDataSync) {
             return Ok(());
         }
+
         let before = self.stopwatch.enter(Phase::Sync);
         let io = |action| move |source| failed(&found.path, action, source);
         write_again(found.file.as_ref(), from.get()..to.get())
@@ -316,7 +321,8 @@ impl<'a> Recovery<'a> {
 
     /// Makes the name of the log's directory durable.
     pub(crate) fn sync_kept_dir(&mut self) -> Result<(), LogError> {
-        let (dir, before) = (self.core.log_dir(self.id), self.stopwatch.enter(Phase::Sync));
+        let dir = self.core.log_dir(self.id);
+        let before = self.stopwatch.enter(Phase::Sync);
         sync_parents(self.core.storage.as_ref(), &self.core.data_dir, &dir)
             .map_err(|source| failed(&dir, "sync the parents of", source))?;
         self.stopwatch.enter(before);
@@ -349,6 +355,7 @@ impl<'a> Recovery<'a> {
                 return Err(error);
             }
         };
+
         self.damage.forget_below(standing.start);
         self.unread.forget_below(standing.start);
         self.sum_up();

@@ -56,6 +56,7 @@ impl Recovery<'_> {
         let here = |listed: &Listed| has_active && listed.base == state.active_base;
         let mut active = None;
         let mut going = Some(Expected { offset: state.end, chain: state.chain });
+
         if has_active {
             let listed = rest.next_if(here);
             let examined = listed.as_ref().map(|listed| self.examine(listed)).transpose()?;
@@ -76,6 +77,7 @@ impl Recovery<'_> {
                 }
             }
         }
+
         let above = rest.peek().is_some();
         for listed in rest {
             going = match going {
@@ -86,14 +88,17 @@ impl Recovery<'_> {
                 }
             };
         }
+
         // The names of all other files were synced before the checkpoint was written.
         if above {
             self.sync_kept_names()?;
         }
+
         // The directory may be newer than the checkpoint, too.
         if above && !has_active {
             self.sync_kept_dir()?;
         }
+
         let standing = Standing {
             start: state.start,
             end: state.end,
@@ -133,6 +138,7 @@ impl Recovery<'_> {
         if found.len < mark.get() || mark.get().is_multiple_of(BLOCK) {
             return Ok(false);
         }
+
         let last = Position(mark.get() - 1);
         let Some(said) = self.lasting_refusal(&found.path, last).map_err(io("read"))? else {
             return Ok(false);
@@ -147,7 +153,9 @@ impl Recovery<'_> {
                 Err(_) => {}
             }
         }
-        let (place, seen) = (MarkSide::BelowMark, Seen::Unreadable);
+
+        let place = MarkSide::BelowMark;
+        let seen = Seen::Unreadable;
         Ok(self.judge_with(&found.path, last, place, seen, Some(said)) == RecoveryAction::Unread)
     }
 
@@ -200,6 +208,7 @@ impl Recovery<'_> {
                 mark: DurableMark::Exactly(state.active_position),
                 ..self.context(found.base)
             };
+
             let mut scan = Scan::new(found.file.as_ref(), self.tag, &context, None)
                 .map_err(|source| failed(&found.path, "walk", source))?;
             self.read_frames(found, &mut scan, |_, _| {})?;
@@ -207,6 +216,7 @@ impl Recovery<'_> {
             self.segments.add(found.base, known);
             return Ok((None, Some(at_mark)));
         }
+
         let goes_on = self.walk_above(found, state.active_position, at_mark)?;
         let known = SegmentFacts::known(SegmentState::Active, state.end, state.active_position, None);
         let segment = self.segments.add(found.base, known);
@@ -227,6 +237,7 @@ impl Recovery<'_> {
             self.beyond(listed)?;
             return Ok(None);
         }
+
         let found = match self.examine(listed)? {
             Examined::Found(found) => found,
             Examined::Gone => return Ok(None),
@@ -236,11 +247,13 @@ impl Recovery<'_> {
                 return Ok(None);
             }
         };
+
         let seen = match &found.header {
             None => Seen::BrokenHeader,
             Some(header) if header.chain_start != expected.chain => Seen::OtherHistory,
             Some(_) => Seen::Valid,
         };
+
         if self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, seen) != RecoveryAction::Intact {
             self.may_cut(&found.path, found.base, Position::ZERO)?;
             self.quarantine(
@@ -249,6 +262,7 @@ impl Recovery<'_> {
             )?;
             return Ok(None);
         }
+
         let kept_before = self.report.kept_frames;
         let goes_on = self.walk_above(&found, FIRST_FRAME, expected)?;
         if self.report.kept_frames == kept_before {
@@ -283,6 +297,7 @@ impl Recovery<'_> {
                 header: walked.header.encode(),
             });
         })?;
+
         let (summary, _) = scan.finish();
         let Some(gap) = gaps.first() else {
             self.sync_kept(found, from, Position(found.len))?;

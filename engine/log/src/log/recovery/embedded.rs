@@ -85,14 +85,17 @@ impl Recovery<'_> {
             append_time: known.append_time,
             epochs: known.epochs.clone(),
         };
+
         let (last, foreign) = self.examine_last(&mut files)?;
-        let (mut chain, mut alone) = (None, last.is_none());
+        let mut chain = None;
+        let mut alone = last.is_none();
         for (at, listed) in files.iter().enumerate() {
             let next = files.get(at + 1).map(|next| next.base);
             let next = next.or(last.as_ref().map(Last::base)).unwrap_or(listed.base);
             if next <= known.start && self.trim(listed, next, known.start) {
                 continue;
             }
+
             alone = false;
             self.gap(listed.base, &listed.path, &mut standing);
             // Only the last sealed segment is opened, for the chain at its end. For the others the
@@ -102,9 +105,11 @@ impl Recovery<'_> {
             } else {
                 self.segments.defer(listed.base);
             }
+
             standing.end = next;
             standing.chain = chain.unwrap_or(standing.chain);
         }
+
         self.stopwatch.enter(Phase::Walk);
         let active = match last {
             None => None,
@@ -120,6 +125,7 @@ impl Recovery<'_> {
                 self.take_last(&found, known, chain, &mut standing)?
             }
         };
+
         self.judge_foreign(&foreign, alone, active.is_some(), &mut standing)?;
         if standing.end < known.end && self.report.read_only.is_none() {
             let path = missing_path(&self.core.log_dir(self.id), standing.end);
@@ -167,6 +173,7 @@ impl Recovery<'_> {
             if self.report.read_only.is_some() {
                 break;
             }
+
             let instead = alone || (!active && listed.base == standing.end);
             if instead
                 && self.judge(&listed.path, Position::ZERO, listed.place, Seen::Replaced)
@@ -192,6 +199,7 @@ impl Recovery<'_> {
         {
             return Ok(false);
         }
+
         let mut walk = Walk::new(file, self.tag, Depth::Full, FIRST_FRAME, found.len, None);
         let frame = walk.next_valid().map_err(io)?;
         let footer = load_sealed(file, self.tag).map_err(io)?.ok();
@@ -230,6 +238,7 @@ impl Recovery<'_> {
             self.take_last_sealed(found, &footer, &index, standing)?;
             return Ok(None);
         }
+
         let is_known = known.active_base == found.base && known.active_position > Position::ZERO;
         let known_position = if is_known { known.active_position } else { Position::ZERO };
         let context = Context {
@@ -238,6 +247,7 @@ impl Recovery<'_> {
             mark: DurableMark::AtLeast(known_position.max(found.overwritten_to)),
             ..self.context(found.base)
         };
+
         if let Some(header) = found.header {
             standing.append_time = standing.append_time.max(header.append_time);
         }
@@ -262,10 +272,12 @@ impl Recovery<'_> {
         })?;
         let (summary, mark) = scan.finish();
         let end = summary.end_position;
+
         standing.end = summary.end;
         if end > FIRST_FRAME || context.chain_start.is_some() {
             standing.chain = summary.chain;
         }
+
         // Unreadable bytes may contain acknowledged records. To continue here would cut them, or
         // treat the file as empty.
         if gaps.iter().any(|gap| matches!(gap.row.verdict, RecoveryAction::Unread | RecoveryAction::ReadOnly))
@@ -276,6 +288,7 @@ impl Recovery<'_> {
             self.sync_kept(found, mark.min(end), end)?;
             return Ok(None);
         }
+
         // A segment with only a header records the end of the log, unless another source proves a
         // later end: see `crate::embedded::starts`.
         if summary.end == found.base && (found.header.is_none() || found.base < known.end) {
@@ -285,13 +298,16 @@ impl Recovery<'_> {
         if found.header.is_none() {
             self.judge(&found.path, Position::ZERO, MarkSide::BelowMark, Seen::BrokenHeader);
         }
+
         // Damage at the end that was durable once stays in the file.
         if let Some(tail) = gaps.iter().find(|gap| gap.place == MarkSide::AboveMark) {
             self.cut(found, Position(tail.bytes.start))?;
         }
+
         // Data that a later frame records as synced needs no second sync.
         self.sync_kept(found, mark.min(end), end)?;
         self.sync_kept_names()?;
+
         let time = Some(summary.max_timestamp);
         let mut facts = SegmentFacts::known(SegmentState::Active, standing.end, end, time);
         facts.summary = Some(Box::new(summary));
@@ -318,11 +334,13 @@ impl Recovery<'_> {
                 standing.epochs.push((epoch, from));
             }
         }
+
         standing.end = footer.last_offset.plus(1);
         standing.chain = footer.chain_end;
         let time = Some(footer.max_timestamp);
         let sealed = SegmentFacts::known(SegmentState::Sealed, standing.end, footer.index_position, time);
         self.segments.add(found.base, sealed);
+
         // The frames were synced before the footer was written.
         self.sync_kept(found, footer.index_position, Position(found.len))?;
         self.sync_kept_names()

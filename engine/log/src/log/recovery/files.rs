@@ -58,6 +58,7 @@ impl Recovery<'_> {
                 return Err(failed(&dir, "list", source));
             }
         };
+
         let mut listed = Vec::new();
         for entry in entries {
             let path = dir.join(&entry.name);
@@ -88,6 +89,7 @@ impl Recovery<'_> {
                 }
             }
         }
+
         listed.sort_by_key(|listed| listed.base);
         Ok(listed)
     }
@@ -110,7 +112,8 @@ impl Recovery<'_> {
 
     /// Moves a file to quarantine that contains nothing of this log.
     pub(crate) fn quarantine_misplaced(&mut self, listed: &Listed) -> Result<(), LogError> {
-        let (path, place) = (&listed.path, listed.place);
+        let path = &listed.path;
+        let place = listed.place;
         if self.judge(path, Position::ZERO, place, Seen::Misplaced) == RecoveryAction::Quarantine {
             self.core.open_files.close((self.id, listed.base));
             self.quarantine(path, "its header belongs to another log or base offset")?;
@@ -121,7 +124,9 @@ impl Recovery<'_> {
     /// Like [`Recovery::examine`], but returns `None` and does nothing for a file that contains
     /// nothing of this log.
     pub(crate) fn identify(&mut self, listed: &Listed) -> Result<Option<Examined>, LogError> {
-        let (base, path, place) = (listed.base, &listed.path, listed.place);
+        let base = listed.base;
+        let path = &listed.path;
+        let place = listed.place;
         let opened = self.core.storage.open(path, OpenMode::ReadWrite);
         let (file, len) = match opened.and_then(|file| file.len().map(|len| (file, len))) {
             Ok((file, len)) => (Arc::new(Salvage::new(file)), len),
@@ -132,10 +137,12 @@ impl Recovery<'_> {
             }
             Err(source) => return Err(failed(path, "open", source)),
         };
+
         if len == 0 && self.judge(path, Position::ZERO, place, Seen::Empty) == RecoveryAction::Quarantine {
             self.quarantine(path, "empty file of a segment that was just created")?;
             return Ok(Some(Examined::Gone));
         }
+
         let seen = examine(file.as_ref(), &self.context(base))
             .map_err(|source| failed(path, "read the header of", source))?;
         let (header, overwritten_to) = match seen {
@@ -147,7 +154,8 @@ impl Recovery<'_> {
             HeaderSeen::Misplaced(_) => return Ok(None),
             HeaderSeen::ForeignCluster(header) => {
                 self.judge(path, Position::ZERO, place, Seen::ForeignCluster);
-                let (path, expected) = (path.clone(), self.core.identity.cluster);
+                let path = path.clone();
+                let expected = self.core.identity.cluster;
                 return Err(LogError::ForeignCluster { path, expected, found: header.cluster });
             }
             HeaderSeen::NewerFormat { found } => {
@@ -212,7 +220,8 @@ impl Recovery<'_> {
         next: Offset,
         chain_start: Option<Chain>,
     ) -> Result<Option<Chain>, LogError> {
-        let (path, place) = (&found.path, MarkSide::BelowMark);
+        let path = &found.path;
+        let place = MarkSide::BelowMark;
         let is_other = |header: &SegmentHeader| chain_start.is_some_and(|chain| chain != header.chain_start);
         let verdict = match &found.header {
             // An empty file was already judged.
@@ -221,11 +230,13 @@ impl Recovery<'_> {
             Some(header) if is_other(header) => self.judge(path, Position::ZERO, place, Seen::OtherHistory),
             Some(_) => RecoveryAction::Intact,
         };
+
         if verdict == RecoveryAction::Corrupt {
             self.mark(found.base, next);
             self.segments.add(found.base, sealed(next, Position(found.len)));
             return Ok(None);
         }
+
         let Some((footer, _)) = self.sealed(found, place)? else {
             return self.seal_again(
                 found,
@@ -233,7 +244,9 @@ impl Recovery<'_> {
                 found.header.map(|header| header.chain_start).or(chain_start),
             );
         };
-        let (end, position) = (footer.last_offset.plus(1), footer.index_position);
+
+        let end = footer.last_offset.plus(1);
+        let position = footer.index_position;
         // If a file begins where the footer ends, the one at `next` may be left from before a snapshot.
         if end > next
             && self.core.storage.facts(&self.core.segment_path(self.id, end)).is_err()
@@ -241,6 +254,7 @@ impl Recovery<'_> {
         {
             return Ok(Some(chain));
         }
+
         let mut facts = sealed(end.min(next), position);
         facts.max_timestamp = Some(footer.max_timestamp);
         self.segments.add(found.base, facts);
@@ -267,6 +281,7 @@ impl Recovery<'_> {
         let mut scan = Scan::new(found.file.as_ref(), self.tag, &context, None)
             .map_err(|source| failed(path, "walk", source))?;
         self.read_frames(found, &mut scan, |_, _| {})?;
+
         let (summary, _) = scan.finish();
         if summary.end == next && summary.verified {
             self.seal_and_take(found, &summary, "an index or footer that does not verify");
@@ -277,6 +292,7 @@ impl Recovery<'_> {
         {
             return Ok(Some(chain));
         }
+
         self.segments.add(found.base, sealed(next, Position(found.len)));
         if summary.end > next {
             self.judge(path, summary.end_position, MarkSide::BelowMark, Seen::FooterContradicts);
@@ -290,6 +306,7 @@ impl Recovery<'_> {
         if self.core.mode != Mode::Consensus {
             return Ok(None);
         }
+
         let summary =
             self.summary_up_to(found, next).map_err(|source| failed(&found.path, "walk", source))?;
         let Some(summary) = summary.filter(|summary| self.has_successor(summary)) else { return Ok(None) };
@@ -309,6 +326,7 @@ impl Recovery<'_> {
             let Step::Frame(walked) = walk.step()? else { return Ok(None) };
             summary.take(&walked);
         }
+
         let has_more = matches!(walk.step()?, Step::Frame(_));
         Ok((summary.end == end && has_more).then_some(summary))
     }
@@ -327,6 +345,7 @@ impl Recovery<'_> {
         if let Err(error) = self.write_seal(found, summary, rest) {
             tracing::warn!(path = %found.path.display(), %error, "cannot seal this segment now; its frames are used, and the next start retries");
         }
+
         let mut facts = sealed(summary.end, summary.end_position);
         facts.max_timestamp = Some(summary.max_timestamp);
         self.segments.add(found.base, facts);
@@ -339,10 +358,12 @@ impl Recovery<'_> {
         self.keep_copy(found, position, found.len, rest)?;
         let bytes = summary.seal_bytes(self.tag);
         let io = |action| move |source| failed(&found.path, action, source);
+
         // A write into a part of a bad block would fail.
         if found.file.refused(position.get()..found.len).is_some() {
             found.file.truncate(position.get()).map_err(io("cut the unreadable footer of"))?;
         }
+
         let write = || found.file.write_at(position, &[&bytes]);
         self.core.reserve.with_reserve(write, is_full).map_err(io("write the footer of"))?;
         found.file.truncate(summary.sealed_len()).map_err(io("cut to size"))?;

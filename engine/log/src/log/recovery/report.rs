@@ -157,7 +157,10 @@ impl LogRecovery {
     ) {
         *self.rows.entry(row.name).or_default() += 1;
         if !matches!(row.verdict, RecoveryAction::Intact | RecoveryAction::Unlink) {
-            let (path, seen, verdict, row) = (path.to_path_buf(), row.seen, row.verdict, row.name);
+            let path = path.to_path_buf();
+            let seen = row.seen;
+            let verdict = row.verdict;
+            let row = row.name;
             self.name(Finding { path, position, place, seen, verdict, row, error });
         }
     }
@@ -182,21 +185,26 @@ impl LogRecovery {
             (&mut self.sealed_bytes, late.sealed_bytes),
             (&mut self.findings_left_out, late.findings_left_out),
         ];
+
         for (sum, more) in sums {
             *sum = sum.saturating_add(more);
         }
+
         for (row, more) in late.rows {
             *self.rows.entry(row).or_default() += more;
         }
+
         for (phase, more) in late.took.0 {
             let spent = self.took.0.entry(phase).or_default();
             *spent = spent.saturating_add(more);
         }
+
         let left = FINDINGS_MAX - self.quarantined.len();
         self.quarantined.extend(late.quarantined.into_iter().take(left));
         for finding in late.findings {
             self.name(finding);
         }
+
         let lists = [(&mut self.damage, late.damage), (&mut self.unread, late.unread)];
         for (known, more) in lists {
             known.extend(more);
@@ -232,11 +240,13 @@ impl fmt::Display for LogRecovery {
         for (count, what) in counts.into_iter().filter(|(count, _)| *count > 0) {
             write!(out, ", {count} {what}")?;
         }
+
         for (ranges, what) in [(&self.damage, "damaged"), (&self.unread, "unreadable")] {
             for range in ranges {
                 write!(out, ", offsets {}..{} {what}", range.start, range.end)?;
             }
         }
+
         if let Some(path) = &self.read_only {
             write!(out, ", read-only because the end of {} cannot be read", path.display())?;
         }

@@ -65,10 +65,12 @@ impl BatchPlace {
     /// `UnexpectedEof` if the file is too short or no frame has this length, or the error of the operating system.
     pub fn read(&self, storage: &dyn Storage, data_dir: &Path, prefix: &[u8]) -> io::Result<Vec<u8>> {
         let file = storage.open(&self.path(data_dir), OpenMode::Read)?;
-        let (len, head) = (u64::from(self.frame_bytes), wide(HEAD_BYTES));
+        let len = u64::from(self.frame_bytes);
+        let head = wide(HEAD_BYTES);
         if !(head..=FRAME_BYTES_MAX).contains(&len) || self.position.saturating_add(len) > file.len()? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let mut batch = prefix.to_vec();
         batch.resize(prefix.len() + narrow(len - head), 0);
         file.read_at(Position(self.position + head), batch.get_mut(prefix.len()..).unwrap_or_default())?;
@@ -118,6 +120,7 @@ impl LogWriter {
         if !is_usual || self.active.as_ref().is_none_or(|active| active.header.is_some()) {
             return SpaceAhead::None;
         }
+
         let bytes = self.config.segment_bytes.saturating_sub(self.place_ahead().position.get());
         let checkpointed = core.retention.newest_sealed_end(self.shared.id);
         if checkpointed.is_some_and(|end| self.shared.view().segments.base_before(end.plus(1)).is_some()) {
@@ -139,17 +142,25 @@ impl LogWriter {
         let (SpaceAhead::Now(mut space), Some(active)) = (self.space_ahead(), &self.active) else {
             return Ok(());
         };
-        let (log, base, begin) = (self.shared.id, active.segment.base, self.place_ahead());
-        let (mut place, mut planned, mut frames) = (begin, Vec::new(), Vec::new());
+        let log = self.shared.id;
+        let base = active.segment.base;
+        let begin = self.place_ahead();
+        let mut place = begin;
+        let mut planned = Vec::new();
+        let mut frames = Vec::new();
+
         for (batch, stamp) in batches {
             let bytes = plan::frame_bytes(batch);
             if bytes > space.min(FRAME_BYTES_MAX) {
                 break;
             }
+
             space -= bytes;
             let frame = plan::frame(&place, batch, stamp);
             place.advance(&frame);
-            let (position, frame_bytes) = (frame.position.get(), frame.header.frame_len);
+
+            let position = frame.position.get();
+            let frame_bytes = frame.header.frame_len;
             frames.push(FrameAhead {
                 raft_index: stamp.raft_index,
                 leader_epoch: stamp.leader_epoch,
@@ -160,6 +171,7 @@ impl LogWriter {
             });
             planned.push(frame);
         }
+
         if !planned.is_empty() {
             let parts = planned.iter().flat_map(|frame| [frame.head.as_slice(), &frame.rest]);
             self.put(begin.position, &parts.collect::<Vec<_>>())?;
@@ -178,6 +190,7 @@ impl LogWriter {
         if self.ahead.front().is_some_and(|frame| frame.leader_epoch < epoch) {
             return self.cut_ahead(0);
         }
+
         let Some(active) = &self.active else { return Ok(()) };
         if self.replay.is_outdated(active.segment.base, self.config.epoch_base, epoch) {
             self.cut_replay(active.position)?;
@@ -193,10 +206,12 @@ impl LogWriter {
         if let (Some(frame), Some(next)) = (self.ahead.get(same), planned.get(same)) {
             // No leader replaces its own entries. So the raft log may still refer to this frame.
             let is_replaced = frame.leader_epoch != next.batch.leader_epoch;
-            let (found, expected) = (next.header.raft_index.get(), frame.raft_index.get());
+            let found = next.header.raft_index.get();
+            let expected = frame.raft_index.get();
             self.shared.holds(check(is_replaced, LogInvariant::AheadIsAppended, found, expected))?;
             self.cut_ahead(same)?;
         }
+
         self.ahead.drain(..same);
         Ok(same)
     }

@@ -64,8 +64,10 @@ impl Frames {
         let allowed = counts.allowed.load(Ordering::Relaxed);
         let one_more = |used| (used < allowed).then_some(used + 1);
         counts.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
-        let (bytes, counts) = (Vec::with_capacity(WRITE_BUFFER_BYTES), Arc::clone(counts));
-        let (base, file) = (active.segment.base, Arc::clone(&active.file));
+        let bytes = Vec::with_capacity(WRITE_BUFFER_BYTES);
+        let counts = Arc::clone(counts);
+        let base = active.segment.base;
+        let file = Arc::clone(&active.file);
         Some(Self { base, first: next.batch.base_offset, position: next.position, bytes, file, counts })
     }
 
@@ -110,10 +112,12 @@ impl WriteBuffer {
         if counts.have_ended.load(Ordering::SeqCst) {
             return false;
         }
+
         // With less than two writes of this size, the copy would save nothing.
         if frames.is_none() && bytes <= WRITE_BUFFER_BYTES / 2 {
             *frames = Frames::new(counts, active, first);
         }
+
         let fits = |frames: &&mut Frames| frames.bytes.len() + bytes <= WRITE_BUFFER_BYTES;
         let Some(frames) = frames.as_mut().filter(fits) else { return false };
         debug_assert_eq!(
@@ -125,6 +129,7 @@ impl WriteBuffer {
             frames.bytes.extend_from_slice(&frame.head);
             frames.bytes.extend_from_slice(&frame.rest);
         }
+
         counts.copied_bytes.fetch_add(wide(bytes), Ordering::Relaxed);
         true
     }
@@ -165,6 +170,7 @@ impl LogWriter {
                 self.write_file(frames.position, &[&[frames.bytes.as_slice()], parts].concat())?;
             }
         }
+
         *buffer.0.write().unwrap_or_else(PoisonError::into_inner) = None;
         self.note_unsynced();
         Ok(())

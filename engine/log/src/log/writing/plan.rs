@@ -81,10 +81,12 @@ pub(crate) fn frame(place: &WritePoint, batch: &Batch, stamp: &AppendStamp) -> P
         kind: if stamp.chain.is_some() { COMPACTED } else { APPENDED },
     }
     .sealed(place.position, &prefix);
+
     let mut head = [0; HEAD_BYTES];
     let (frame, stamped) = head.split_at_mut(FRAME_HEADER_BYTES);
     frame.copy_from_slice(&header.encode());
     stamped.copy_from_slice(&prefix);
+
     let stored = BatchFacts {
         base_offset: place.end,
         leader_epoch: stamp.leader_epoch,

@@ -105,6 +105,7 @@ impl Replay {
         let core = &log.core;
         let mut late = LogRecovery::new(log.id);
         late.differing_frames = wide(self.frames.len());
+
         let why = "frames of an earlier run differ from the entries that are applied now";
         tracing::warn!(log = %log.id, frames = self.frames.len(), "{why}; moving them to quarantine");
         let active_base = active.as_ref().map(|(segment, _)| segment.base);
@@ -122,12 +123,14 @@ impl Replay {
             file.sync().map_err(io("sync after the cut"))?;
             core.open_files.close((log.id, segment.base));
         }
+
         let later: Vec<Offset> = self
             .files
             .iter()
             .copied()
             .filter(|base| active_base.is_none_or(|active| *base > active))
             .collect();
+
         for base in later {
             let path = log.path.join(segment::file_name(base));
             match core.storage.open(&path, crate::storage::OpenMode::Read) {
@@ -137,6 +140,7 @@ impl Replay {
                 Err(source) => return Err(AppendError::Io { path, action: "open a later segment", source }),
             }
         }
+
         self.frames.clear();
         self.files.clear();
         core.reporter.found_late(late);

@@ -62,10 +62,12 @@ impl LogWriter {
         if active.prefilled_to >= end || active.header.is_some() {
             return Ok(());
         }
+
         // The released reserve is for operations that must succeed.
         if !self.shared.core.reserve.holds() {
             return Ok(());
         }
+
         let bytes = end.clamp(PREFILL_BYTES_MIN, PREFILL_BYTES_MAX);
         // Sealing would cut zeros beyond the size of the segment.
         let bytes = bytes.min(self.config.segment_bytes.saturating_sub(end));
@@ -100,8 +102,10 @@ impl LogWriter {
         if active.position <= FIRST_FRAME {
             return Ok(());
         }
-        let (segment, file, position) =
-            (Arc::clone(&active.segment), Arc::clone(&active.file), active.position);
+
+        let segment = Arc::clone(&active.segment);
+        let file = Arc::clone(&active.file);
+        let position = active.position;
         let path = segment.path();
         let embedded = self.shared.core.mode == Mode::Embedded;
         let shared = Arc::clone(&self.shared);
@@ -109,6 +113,7 @@ impl LogWriter {
         self.shared.takes_writes()?;
         self.check_footer(active)?;
         file.ready().map_err(|error| self.failed(&path, "open", error))?;
+
         if embedded {
             file.sync().map_err(|error| self.fenced(&path, "sync", error))?;
             // The name must be durable too. If only the name of the next segment survived a crash,
@@ -116,10 +121,12 @@ impl LogWriter {
             // no file descriptor is left for the directory.
             self.shared.sync_dir().map_err(|error| self.not_synced(error))?;
         }
+
         let seal = self.seal_of(active).map_err(|error| self.file_failed(&path, "sum up", error))?;
         if let Ok(seal) = &seal {
             self.put(position, &[&seal.bytes])?;
         }
+
         let sealed_len = seal.as_ref().map_or(position.get(), |seal| seal.sealed_len);
         let len = file.len().map_err(|error| self.fenced(&path, "size", error))?;
         if len > sealed_len {
@@ -128,11 +135,13 @@ impl LogWriter {
         if embedded {
             file.sync().map_err(|error| self.fenced(&path, "sync the seal", error))?;
         }
+
         let mut facts = segment.facts();
         // Under consensus another thread may have had a failed sync since the check above.
         if facts.state == SegmentState::Fenced {
             return Err(AppendError::Fenced { log: self.shared.id });
         }
+
         self.shared.holds(facts.fill())?;
         facts.max_timestamp = seal.as_ref().ok().map(|seal| seal.max_timestamp);
         facts.writes = facts.writes.wrapping_add(1);
@@ -143,6 +152,7 @@ impl LogWriter {
             facts.synced_to = facts.end_position;
             facts.summary = None;
         }
+
         let end = facts.end;
         drop(facts);
         self.active = None;
@@ -150,6 +160,7 @@ impl LogWriter {
             let mut view = self.shared.view();
             view.durable_end = view.durable_end.max(end);
         }
+
         drop(syncing);
         if embedded {
             self.shared.grown(Visible::Durable, end);
@@ -187,13 +198,17 @@ impl LogWriter {
             let place = self.place();
             self.begin(&place, place.append_time)?;
         }
+
         let Some(active) = self.active.as_ref().filter(|active| active.position <= FIRST_FRAME) else {
             return Ok(());
         };
-        let (file, path, header) = (Arc::clone(&active.file), active.segment.path(), active.header);
+        let file = Arc::clone(&active.file);
+        let path = active.segment.path();
+        let header = active.header;
         if let Some(header) = header {
             self.put(Position::ZERO, &[&header])?;
         }
+
         file.sync().map_err(|error| self.fenced(&path, "sync the header of", error))?;
         shared.sync_dir().map_err(|error| self.not_synced(error))?;
         if let Some(active) = &mut self.active {
@@ -215,6 +230,7 @@ impl LogWriter {
         if let Some(known) = active.segment.facts().summary.as_ref().filter(|known| known.verified) {
             return Ok(Ok(seal(known)));
         }
+
         let file = Salvage::new(Arc::clone(&active.file));
         let header = segment::read_header(&file)?;
         let begin = header.map(|header| Expected { offset: header.base, chain: header.chain_start });
@@ -225,6 +241,7 @@ impl LogWriter {
         let whole = found.filter(|found| {
             (found.end_position, found.end, found.chain) == (place.position, place.end, place.chain)
         });
+
         if whole.is_none() {
             tracing::warn!(log = %self.shared.id, path = %active.segment.path().display(), "some frames of this segment cannot be read or verified; it ends without an index and is sealed later, when its file is needed or first used after a start");
         }
@@ -241,11 +258,13 @@ impl LogWriter {
         if active.position <= FIRST_FRAME || active.marked || place.synced_to < active.position {
             return Ok(false);
         }
+
         let at = active.position;
         self.put(at, &[&plan::mark(&place).encode()])?;
         let Some(active) = &mut self.active else { return Ok(false) };
         active.position = Position(active.position.get() + wide(FRAME_HEADER_BYTES));
         active.marked = true;
+
         let mut facts = active.segment.facts();
         facts.end_position = active.position;
         facts.unsynced = Some(Arc::clone(&active.file));

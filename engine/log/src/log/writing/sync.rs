@@ -39,7 +39,8 @@ pub struct SyncJob {
 
 impl SyncJob {
     pub(crate) fn new(log: Arc<LogShared>) -> Self {
-        let (mut newest, mut older) = (None, Vec::new());
+        let mut newest = None;
+        let mut older = Vec::new();
         let end = {
             let view = log.view();
             for segment in view.segments.used_newest_first() {
@@ -98,6 +99,7 @@ impl SyncJob {
             let fenced = || SyncError::Fenced { path: self.log.path.to_path_buf() };
             return Err(self.log.broken().map_or_else(fenced, SyncError::Broken));
         }
+
         for target in self.targets() {
             target.file.sync().map_err(|source| {
                 target.fail();
@@ -105,6 +107,7 @@ impl SyncJob {
             })?;
             self.check_name(target)?;
         }
+
         match self.log.sync_dir() {
             // The log was removed together with its directory. The unlinked files were synced
             // above.
@@ -116,6 +119,7 @@ impl SyncJob {
             }
             synced => synced.map_err(|source| self.fence(&self.log.path, "sync the directory", source))?,
         }
+
         // Updates the visible end first: a caller that finds nothing left to sync returns at once
         // and reads.
         let bounds = {
@@ -124,6 +128,7 @@ impl SyncJob {
             view.check_bounds()
         };
         let synced = self.targets().try_for_each(Target::succeed);
+
         self.log.holds(bounds.and(synced))?;
         drop(syncing);
         self.log.grown(Visible::Durable, self.end);
@@ -158,6 +163,7 @@ impl Target {
         if facts.writes != self.writes {
             return Ok(());
         }
+
         facts.unsynced = None;
         // An earlier sync may have changed the state already.
         facts.state = facts.state.after(SegmentEvent::Synced).unwrap_or(facts.state);

@@ -282,10 +282,12 @@ impl LogWriter {
                 self.roll()?;
                 place = self.place();
             }
+
             if self.active.is_none() {
                 self.begin(&place, stamp.append_time.max(place.append_time))?;
                 place.position = FIRST_FRAME;
             }
+
             let planned = plan::frame(&place, batch, stamp);
             place.advance(&planned);
             group.push(planned);
@@ -317,6 +319,7 @@ impl LogWriter {
         let base = place.end;
         let follows = self.shared.view().check_new_segment(base);
         self.shared.holds(follows)?;
+
         let path = self.shared.path.join(segment::file_name(base));
         let storage = &self.shared.core.storage;
         let file = self.shared.core.writer_file(&self.shared.path, base);
@@ -332,11 +335,13 @@ impl LogWriter {
                 append_time,
                 digest: None,
             };
+
             if !self.dir_made {
                 let made = self.shared.core.reserve.with_reserve(|| self.shared.create_dir(), is_full);
                 made.map_err(|e| self.failed(&path, "make the directory of", e))?;
                 self.dir_made = true;
             }
+
             let created = self.shared.core.reserve.with_reserve(|| file.create(), is_full);
             created.map_err(|e| self.failed(&path, "create", e))?;
             if self.shared.is_removed() {
@@ -346,9 +351,11 @@ impl LogWriter {
                 }
                 return Err(AppendError::Removed { log: self.shared.id });
             }
+
             self.shared.file_created();
             Some(header.encode())
         };
+
         let mut facts = SegmentFacts::known(SegmentState::Active, base, FIRST_FRAME, None);
         facts.summary = Some(Box::new(Summary::new(base, place.chain)));
         self.shared.core.open_files.close((self.shared.id, base));
@@ -372,14 +379,17 @@ impl LogWriter {
                 None => break,
             }
         }
+
         let (there, missing) = planned.split_at_checked(known).unwrap_or((&[], planned));
         // Nobody need have synced the frames that were written ahead.
         self.commit(there, ahead > 0, done);
         self.replay.settle(&self.shared);
+
         let written = if missing.is_empty() || self.buffer(missing) { Ok(()) } else { self.write(missing) };
         if written.is_ok() {
             self.commit(missing, true, done);
         }
+
         // Also after a failure: the frames that already existed can be read now.
         self.publish();
         group.clear();
@@ -397,6 +407,7 @@ impl LogWriter {
         if let [one] = planned {
             return self.put(at, &[header, &one.head, &one.rest]);
         }
+
         let mut parts: Vec<&[u8]> = Vec::with_capacity(planned.len() * 2 + 1);
         parts.push(header);
         for frame in planned {
@@ -417,11 +428,13 @@ impl LogWriter {
                 return Err(self.failed(&path, "open", error));
             }
         };
+
         let Err(error) = written else { return Ok(()) };
         let path = active.segment.path();
         if !is_full(&error) {
             return Err(self.file_failed(&path, "write", error));
         }
+
         active.prefilled_to = at.get();
         match active.file.truncate(at.get()) {
             Ok(()) => Err(AppendError::DiskFull { path }),
@@ -444,6 +457,7 @@ impl LogWriter {
                 }
                 done.push(frame.appended);
             }
+
             facts.end = last.batch.end();
             facts.end_position = last.end();
             if written {
@@ -452,14 +466,17 @@ impl LogWriter {
             }
         }
         debug_assert!(self.append_time <= last.header.append_time, "the append time never falls");
+
         self.append_time = last.header.append_time;
         self.shared.core.tail_cache.add(self.shared.session, &self.shared.following, planned);
         let mut view = self.shared.view();
         if view.start == view.end
             && planned.first().is_some_and(|first| (view.end..first.batch.end()).contains(&self.next_start))
         {
-            (view.start, view.durable_end) = (self.next_start, view.durable_end.max(self.next_start));
+            view.start = self.next_start;
+            view.durable_end = view.durable_end.max(self.next_start);
         }
+
         for frame in planned {
             view.appended_bytes += frame.end().get() - frame.position.get();
             if view.epochs.last().is_none_or(|(epoch, _)| *epoch < frame.batch.leader_epoch) {
@@ -469,6 +486,7 @@ impl LogWriter {
                 view.transactions.note(frame.batch.base_offset, step);
             }
         }
+
         debug_assert!(view.end <= last.batch.end(), "the log end never falls");
         view.end = last.batch.end();
         view.chain = last.header.chain;
@@ -491,6 +509,7 @@ impl LogWriter {
         if self.shared.is_fenced() {
             return Err(AppendError::Fenced { log: self.shared.id });
         }
+
         let cut = self.replay.cut(&self.shared, active, position);
         let cut = match cut {
             Err(AppendError::Io { path, action, source }) => Err(self.file_failed(&path, action, source)),
@@ -568,12 +587,14 @@ impl LogWriter {
         if to > end {
             return Err(LogError::OutOfRange { log: self.shared.id, asked: to, start, end });
         }
+
         if to <= start {
             return Ok(());
         }
         if to == end {
             self.roll().map_err(|error| self.as_log_error(error))?;
         }
+
         // A foreign file between two segments would make the segment that contains `to` seem to end
         // earlier.
         let holder = self.shared.view().segments.base_before(to.plus(1));
@@ -584,10 +605,12 @@ impl LogWriter {
             }
             drop(mending);
         }
+
         let gone: Vec<(Offset, Offset)> = {
             let mut view = self.shared.view();
             view.start = to;
             view.durable_end = view.durable_end.max(to);
+
             let active = self.active.as_ref().map(|active| active.segment.base);
             let mut gone = view.segments.ended_by(to, view.end);
             gone.retain(|(base, _)| active != Some(*base));
@@ -597,6 +620,7 @@ impl LogWriter {
             }
             gone
         };
+
         // Wakes readers that wait for an offset below the new start.
         self.shared.grown(Visible::Durable, to);
         self.shared.grown(Visible::Stable, to);

@@ -50,6 +50,7 @@ pub fn repair(
         work.clear_bad_blocks(steps)?;
         steps.iter().try_for_each(|step| work.step(step))?;
     }
+
     drop(held);
     Ok(Repaired { plan, backups: work.backups })
 }
@@ -70,6 +71,7 @@ fn replaced_ranges(steps: &[Step]) -> Vec<Range<u64>> {
         Action::CutTail { bytes, .. } => Some(bytes.start..u64::MAX),
         Action::Quarantine | Action::Rename { .. } | Action::Place { .. } => None,
     };
+
     let mut ranges: Vec<Range<u64>> = steps.iter().map_while(replaced).collect();
     ranges.sort_by_key(|range| range.start);
     ranges.dedup_by(|next, kept| {
@@ -158,7 +160,9 @@ impl Work<'_> {
         if is_zeros(&file, Position(range.start), end).map_err(failed(path, "read"))? {
             return Ok(());
         }
-        let (from, to) = (Position(range.start), Position(end));
+
+        let from = Position(range.start);
+        let to = Position(end);
         let quarantined =
             self.quarantine(path).quarantine_range(self.storage, path, from, to, why, self.now)?;
         self.backups.push(quarantined.path);
@@ -171,6 +175,7 @@ impl Work<'_> {
         if if_there(self.storage.open(to, OpenMode::Read)).map_err(failed(to, action))?.is_some() {
             return Err(failed(to, action)(ErrorKind::AlreadyExists.into()));
         }
+
         let dir = parent(to);
         self.storage.rename(path, to).map_err(failed(to, action))?;
         self.storage.sync_dir(dir).map_err(failed(dir, "sync the directory"))
@@ -180,11 +185,13 @@ impl Work<'_> {
     fn place(&self, path: &Path, from: &Path, len: u64) -> Result<(), RepairError> {
         let storage = self.storage;
         let root = self.root(path);
-        let (staging, dir) = (root.join("repair"), parent(path));
+        let staging = root.join("repair");
+        let dir = parent(path);
         let staged = staging.join("segment.part");
         create_dir_durably(storage, root, &staging).map_err(failed(&staging, "make the directory"))?;
         create_dir_durably(storage, root, dir).map_err(failed(dir, "make the directory"))?;
         if_there(storage.remove(&staged)).map_err(failed(&staged, "remove"))?;
+
         let copy = storage.open(from, OpenMode::Read).map_err(failed(from, "open"))?;
         let file = storage.open(&staged, OpenMode::CreateNew).map_err(failed(&staged, "create"))?;
         copy_range(copy.as_ref(), file.as_ref(), &(0..len)).map_err(failed(&staged, "write"))?;

@@ -74,11 +74,13 @@ pub(super) fn mend(
     let mut mending =
         Mending { context, goal, may_be_referred, patched, map: map.clone(), actions, undecided: None };
     mending.header(other)?;
+
     if let Some(other) = other {
         mending.fill(other)?;
         mending.header(Some(other))?;
         mending.fill_torn(other)?;
     }
+
     mending.seal()?;
     mending.tail(other)?;
     let Mending { actions, map, undecided, .. } = mending;
@@ -106,10 +108,14 @@ impl Mending<'_> {
         {
             return Ok(());
         }
+
         let Some((other, header)) = other.and_then(|other| Some((other, other.map.header?))) else {
             return Ok(());
         };
-        let (patched, map, actions) = (self.patched.clone(), self.map.clone(), self.actions.len());
+        let patched = self.patched.clone();
+        let map = self.map.clone();
+        let actions = self.actions.len();
+
         if self.put_header(&header)? {
             if !self.begins_with_a_frame() {
                 self.fill(other)?;
@@ -117,7 +123,8 @@ impl Mending<'_> {
             // The header of another history is also valid by itself. Only the chain of the first
             // frame shows the difference.
             if !self.begins_with_a_frame() && self.context.chain_start != Some(header.chain_start) {
-                (self.patched, self.map) = (patched, map);
+                self.patched = patched;
+                self.map = map;
                 self.actions.truncate(actions);
             }
         }
@@ -131,7 +138,8 @@ impl Mending<'_> {
         let ours = map.parts.first().is_some_and(|part| part.label == Label::Header);
         let better = ours && bad_parts(&map) < bad_parts(&self.map);
         if better {
-            (self.patched, self.map) = (patched, map);
+            self.patched = patched;
+            self.map = map;
             self.actions.push(Action::Header { bytes });
         }
         Ok(better)
@@ -157,6 +165,7 @@ impl Mending<'_> {
         else {
             return Ok(None);
         };
+
         let tag = LogTag::of(cluster, log);
         let mut walk = Walk::new(&self.patched, tag, Depth::Headers, FIRST_FRAME, self.patched.len()?, None);
         Ok(match walk.step()? {
@@ -176,22 +185,27 @@ impl Mending<'_> {
         holes.dedup_by(|behind, before| {
             behind.bytes.start <= before.bytes.end && behind.bytes.end <= before.bytes.end
         });
+
         if holes.len() > 1 {
             let mut all = self.patched.clone();
             for hole in &holes {
                 all.put(&hole.bytes, Source::Copy(Arc::clone(&other.file)));
             }
+
             let filled = map(&all, self.context)?;
             if self.is_proved(&filled, 0) {
-                (self.patched, self.map) = (all, filled);
+                self.patched = all;
+                self.map = filled;
                 self.actions.extend(holes.into_iter().map(|hole| fill(hole, other)));
                 return Ok(());
             }
         }
+
         for hole in holes.into_iter().take(HOLES_MAX) {
             let (patched, map) = self.with(&hole.bytes, Source::Copy(Arc::clone(&other.file)))?;
             if self.is_proved(&map, Self::holes(&self.map).saturating_sub(1)) {
-                (self.patched, self.map) = (patched, map);
+                self.patched = patched;
+                self.map = map;
                 self.actions.push(fill(hole, other));
             }
         }
@@ -204,6 +218,7 @@ impl Mending<'_> {
         if why.is_header() || why.is_seal() || why.is_newer() {
             return None;
         }
+
         let frames_end = other.frames_end()?;
         let most = match self.context.mark {
             DurableMark::Exactly(position) => frames_end.min(position.get()),
@@ -215,6 +230,7 @@ impl Mending<'_> {
             // The hole has no end of its own. The frames of the other copy define it.
             bytes.end = most;
         }
+
         let overlaps = |part: &&Part| part.bytes.start < bytes.end && part.bytes.end > bytes.start;
         let mut there = other.map.parts.iter().filter(overlaps);
         let good = bytes.end <= most && there.all(|part| matches!(part.label, Label::Frames { .. }));
@@ -228,6 +244,7 @@ impl Mending<'_> {
         if Self::holes(filled) > holes || (seal_was_good && has_bad_seal(filled)) {
             return false;
         }
+
         let same_end = (filled.end, filled.chain) == (self.map.end, self.map.chain);
         same_end
             || match self.goal {
@@ -248,17 +265,21 @@ impl Mending<'_> {
             return Ok(());
         };
         let complete = self.context.end.is_none_or(|end| summary.end == end);
+
         if !needed || !complete || Self::holes(&self.map) > 0 {
             return Ok(());
         }
+
         let bytes = summary.seal_bytes(LogTag::of(cluster, log));
         let at = summary.end_position.get();
         let mut patched = self.patched.clone();
         patched.cut(at);
         patched.put(&(at..at.saturating_add(wide(bytes.len()))), Source::Bytes(bytes.clone()));
+
         let sealed = map(&patched, self.context)?;
         if sealed.footer.is_some() && bad_parts(&sealed) < bad_parts(&self.map) {
-            (self.patched, self.map) = (patched, sealed);
+            self.patched = patched;
+            self.map = sealed;
             self.actions.push(Action::Seal { at, bytes });
         }
         Ok(())

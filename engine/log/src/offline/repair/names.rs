@@ -75,6 +75,7 @@ fn placed(
     if let Some(back) = moved(storage, files, verdict, &sole) {
         return Some(back);
     }
+
     let mut good = Vec::new();
     let mut best = None;
     for one in sole.into_iter().take(SINGLE_MAX) {
@@ -100,11 +101,13 @@ fn misnamed(storage: &dyn Storage, files: &LogFiles, verdict: &LogVerdict) -> Ve
         let len = storage.open(&path, OpenMode::Read).and_then(|file| file.len()).ok()?;
         Some(Misnamed { path, len, base })
     });
+
     let ours = |one: &Misnamed| {
         header(&one.path)
             .is_some_and(|header| files.log == Some(header.log) && files.cluster == Some(header.cluster))
     };
     let mut found: Vec<Misnamed> = named.chain(foreign).filter(ours).collect();
+
     if let Some((start, end)) = files.state().map(|state| (state.start, state.end)) {
         let in_place = files.segments.iter().filter(|known| !known.is_misplaced).map(|known| known.base);
         let bases: Vec<Offset> = in_place.chain(found.iter().map(|one| one.base)).collect();
@@ -123,8 +126,10 @@ fn moved(
     misnamed: &[&Misnamed],
 ) -> Option<PutBack> {
     let mut back = files.clone();
-    let (mut names, mut steps) = (BTreeMap::new(), Vec::new());
+    let mut names = BTreeMap::new();
+    let mut steps = Vec::new();
     let mut waiting: Vec<&Misnamed> = misnamed.to_vec();
+
     // A renamed file may free the name of another one.
     while let Some(at) = waiting.iter().position(|one| is_free(&back, one.base)) {
         let one = waiting.remove(at);
@@ -133,6 +138,7 @@ fn moved(
         {
             back.only = back.only.map(|only| if only == named { one.base } else { only });
         }
+
         back.segments.retain(|known| known.path != one.path);
         back.foreign.retain(|entry| files.dir.join(&entry.name) != one.path);
         back.segments.push(SegmentPath {
@@ -149,11 +155,14 @@ fn moved(
         });
         names.insert(one.path.clone(), to);
     }
+
     if steps.is_empty() || !waiting.is_empty() {
         return None;
     }
+
     let found = verify_log(storage, &back, Detail::Runs, &mut |_| {});
-    let (before, after) = (Doubts::of(verdict), Doubts::of(&found));
+    let before = Doubts::of(verdict);
+    let after = Doubts::of(&found);
     let is_better = after.contradictions <= before.contradictions && after.missing <= before.missing;
     is_better.then_some(PutBack { files: back, verdict: found, steps, names })
 }

@@ -51,20 +51,24 @@ impl File for Patched {
     }
 
     fn read_at(&self, position: Position, buf: &mut [u8]) -> io::Result<()> {
-        let (from, until) = (position.get(), position.get().saturating_add(wide(buf.len())));
+        let from = position.get();
+        let until = position.get().saturating_add(wide(buf.len()));
         if until > self.len {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         let own_end = self.file.len()?.clamp(from, until);
         let own = narrow(own_end - from);
         if let Some(own) = buf.get_mut(..own) {
             self.file.read_at(position, own)?;
         }
+
         for (start, (end, source)) in self.patches.range(..until) {
             let overlap = from.max(*start)..until.min(*end);
             if overlap.start >= overlap.end {
                 continue;
             }
+
             let place = narrow(overlap.start - from)..narrow(overlap.end - from);
             let Some(part) = buf.get_mut(place) else { continue };
             match source {

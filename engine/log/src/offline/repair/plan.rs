@@ -42,6 +42,7 @@ pub fn plan(
         plan.left.extend(damage.cloned());
         return plan;
     }
+
     for (files, verdict) in verdicts {
         let copy = from.and_then(|from| counterpart(files, target, from));
         let Names { back, contested } = put_back(storage, files, &verdict);
@@ -50,6 +51,7 @@ pub fn plan(
             None => (files, verdict, BTreeMap::new()),
         };
         plan.steps.extend(back.iter().flat_map(|back| back.steps.iter().cloned()));
+
         let after = verdict.maps.iter().map(|(_, _, map)| map.clone()).collect();
         let is_sound = verdict.damage.is_empty() && verdict.torn.is_empty();
         let refused = RefCell::default();
@@ -83,11 +85,13 @@ fn others(
     // The intact frames in a tail that is not judged can fill holes too.
     let mut look = Look::new(copy);
     look.reads_tails = true;
+
     let verdict = verify_with(look, storage, Detail::Runs, progress);
     let unread = |finding: &Finding| matches!(finding.why, Why::Unreadable { .. });
     for finding in verdict.damage.into_iter().filter(unread) {
         refused.borrow_mut().insert(finding.path.clone(), finding);
     }
+
     let ours = |map: &SegmentMap| {
         map.header.is_none_or(|header| {
             files.log.is_none_or(|log| log == header.log)
@@ -148,6 +152,7 @@ impl Log<'_> {
             self.after = pass.after;
             pass = self.pass();
         }
+
         self.leave_unjudged(&mut pass);
         pass.left.extend(self.refused.into_inner().into_values());
         Plan { steps: pass.steps, left: pass.left }
@@ -180,7 +185,8 @@ impl Log<'_> {
         match self.storage.open(path, OpenMode::Read) {
             Ok(file) => Some(Other { path: path.clone(), file, map: map.clone() }),
             Err(error) => {
-                let (log, why) = (self.files.log, Why::unreadable(&error));
+                let log = self.files.log;
+                let why = Why::unreadable(&error);
                 let finding = Finding { path: path.clone(), log, bytes: 0..map.len, offsets: None, why };
                 self.refused.borrow_mut().insert(path.clone(), finding);
                 None
@@ -196,6 +202,7 @@ impl Log<'_> {
                 pass.steps.push(Step { path, log: self.files.log, action: Action::Quarantine });
             }
         }
+
         for at in 0..self.verdict.maps.len() {
             let Some((segment, context, map)) = self.verdict.maps.get(at).cloned() else { break };
             if is_below_start(self.files, &context) {
@@ -203,6 +210,7 @@ impl Log<'_> {
                 pass.after.push(map);
                 continue;
             }
+
             let is_foreign =
                 map.parts.first().is_some_and(|part| matches!(part.label, Label::Foreign { .. }));
             if is_foreign || is_worthless(&map) {
@@ -212,6 +220,7 @@ impl Log<'_> {
                 self.mend(&segment, &context, map, goal, &mut pass);
             }
         }
+
         for finding in &self.verdict.damage {
             match (&finding.why, &finding.offsets) {
                 (Why::Missing, Some(range)) if self.placements(range).is_some() => {
@@ -254,6 +263,7 @@ impl Log<'_> {
                 ) => {}
             }
         }
+
         self.leave_contested(&mut pass);
         pass
     }
@@ -265,7 +275,8 @@ impl Log<'_> {
             let place = self.files.dir.join(segment::file_name(*base));
             let is_filled = |step: &Step| step.path == place && matches!(step.action, Action::Place { .. });
             if pass.steps.iter().any(is_filled) {
-                let (path, log) = (finding.path.clone(), self.files.log);
+                let path = finding.path.clone();
+                let log = self.files.log;
                 pass.steps.push(Step { path, log, action: Action::Quarantine });
             } else {
                 pass.left.push(finding.clone());
@@ -285,8 +296,10 @@ impl Log<'_> {
     ) {
         let lost = context.end.filter(|end| *end > segment.base).map(|end| segment.base..end);
         let placed = lost.as_ref().and_then(|lost| self.placements(lost));
-        let (path, log) = (self.own_name(&segment.path), self.files.log);
+        let path = self.own_name(&segment.path);
+        let log = self.files.log;
         let may_go = placed.is_some() || (is_foreign && self.may_go(segment, &map));
+
         if is_foreign && !may_go {
             pass.left.extend(map.bad().filter_map(|part| finding(&path, log, part)));
             pass.after.push(map);
@@ -295,6 +308,7 @@ impl Log<'_> {
         if map.len > 0 && may_go {
             pass.steps.push(Step { path: path.clone(), log, action: Action::Quarantine });
         }
+
         match (placed, lost) {
             (Some(steps), _) => {
                 pass.steps.extend(steps);
@@ -323,6 +337,7 @@ impl Log<'_> {
         if !alone.parts.iter().any(|part| matches!(part.label, Label::Frames { .. })) {
             return true;
         }
+
         map.header.is_some_and(|header| {
             let stands = |known: &SegmentPath| known.base == header.base && !known.is_misplaced;
             let has_place = || self.files.segments.iter().any(stands);
@@ -342,7 +357,8 @@ impl Log<'_> {
 
     /// Base offset and chain at the beginning of a segment that is in its place.
     fn begins(&self, at: usize) -> Option<(Offset, Chain)> {
-        let (segment, map) = (&self.verdict.maps.get(at)?.0, self.after.get(at)?);
+        let segment = &self.verdict.maps.get(at)?.0;
+        let map = self.after.get(at)?;
         let ours = map.parts.first().is_some_and(|part| part.label == Label::Header);
         map.header.filter(|_| ours).map(|header| (segment.base, header.chain_start))
     }
@@ -355,7 +371,8 @@ impl Log<'_> {
         goal: Option<(Offset, Chain)>,
         pass: &mut Pass,
     ) {
-        let (path, log) = (&self.own_name(&segment.path), self.files.log);
+        let path = &self.own_name(&segment.path);
+        let log = self.files.log;
         let before = context.base.and_then(|base| self.ends.get(&base).copied());
         let context = Context { chain_start: context.chain_start.or(before), ..*context };
         let torn = map.parts.last().is_some_and(|part| matches!(part.label, Label::TornTail { .. }));
@@ -373,6 +390,7 @@ impl Log<'_> {
             }
             Err(_) => map,
         };
+
         pass.left.extend(after.bad().filter_map(|part| finding(path, log, part)));
         let end = after.footer.map_or(after.end, |footer| footer.last_offset.plus(1));
         if let Some(chain) = after.footer.map(|footer| footer.chain_end).or(after.chain) {
@@ -390,22 +408,26 @@ impl Log<'_> {
         let mut chain = self.ends.get(&range.start).copied();
         let mut at = range.start;
         let mut steps = Vec::new();
+
         while at < range.end {
             let other = self.other(at)?;
             let header = other.map.header.filter(|header| header.base == at)?;
             if chain.is_some_and(|chain| chain != header.chain_start) {
                 return None;
             }
+
             let taken = usable(&other, range.end, state)?;
             if taken.end <= at {
                 return None;
             }
+
             let place = Action::Place { from: other.path.clone(), len: taken.len, offsets: at..taken.end };
             let seal = taken.seal.map(|bytes| Action::Seal { at: taken.len, bytes });
             let path = self.files.dir.join(segment::file_name(at));
             let step = |action| Step { path: path.clone(), log: self.files.log, action };
             steps.extend([place].into_iter().chain(seal).map(step));
-            (at, chain) = (taken.end, Some(taken.chain));
+            at = taken.end;
+            chain = Some(taken.chain);
         }
         (at == range.end && chain == Some(goal)).then_some(steps)
     }
@@ -429,9 +451,12 @@ fn usable(other: &Other, until: Offset, state: Option<&LogState>) -> Option<Take
     if let Some(footer) = other.map.footer
         && footer.last_offset < until
     {
-        let (len, end, chain) = (other.map.len, footer.last_offset.plus(1), footer.chain_end);
+        let len = other.map.len;
+        let end = footer.last_offset.plus(1);
+        let chain = footer.chain_end;
         return other.map.is_sound().then_some(Taken { len, end, chain, seal: None });
     }
+
     let state = state?;
     let header = other.map.header?;
     let context = Context { mark: DurableMark::WholeFile, detail: Detail::EachFrame, ..Context::default() };

@@ -52,6 +52,7 @@ impl Mending<'_> {
         if self.is_covered() || self.torn_tail().is_none() {
             return Ok(());
         }
+
         let context = self.laid_open();
         let mut open = Mending {
             context: &context,
@@ -63,6 +64,7 @@ impl Mending<'_> {
             actions: Vec::new(),
             undecided: None,
         };
+
         let end = open.map.end;
         open.fill(other)?;
         // The offsets of a hole at the end are known only after it is filled.
@@ -71,12 +73,15 @@ impl Mending<'_> {
         {
             *offsets = Some(end..open.map.end);
         }
+
         for _ in 0..HOLES_MAX {
             if !open.last_frame(other)? {
                 break;
             }
         }
-        let (patched, actions) = (open.patched, open.actions);
+
+        let patched = open.patched;
+        let actions = open.actions;
         if !actions.is_empty() {
             self.map = map(&patched, self.context)?;
             self.patched = patched;
@@ -95,6 +100,7 @@ impl Mending<'_> {
         if records(&self.map, start).is_some() {
             return Ok(false);
         }
+
         let Some(header) = frame_header(other.file.as_ref(), start, tag)? else { return Ok(false) };
         let is_same = match frame_header(&self.patched, start, tag)? {
             Some(own) => own == header,
@@ -103,13 +109,16 @@ impl Mending<'_> {
         if !is_same {
             return Ok(false);
         }
+
         let bytes = start..start.saturating_add(u64::from(header.frame_len));
         let (patched, map) = self.with(&bytes, Source::Copy(Arc::clone(&other.file)))?;
         if map.end <= self.map.end {
             return Ok(false);
         }
+
         let offsets = Some(self.map.end..map.end);
-        (self.patched, self.map) = (patched, map);
+        self.patched = patched;
+        self.map = map;
         self.actions.push(Action::Fill { bytes, offsets, from: other.path.clone() });
         Ok(true)
     }
@@ -121,6 +130,7 @@ impl Mending<'_> {
             self.actions.push(Action::Quarantine);
             return Ok(());
         }
+
         let laid = map(&self.patched, &self.laid_open())?;
         let behind = records(&laid, bytes.start);
         if bytes.start == 0 && behind.is_none() {
@@ -131,6 +141,7 @@ impl Mending<'_> {
             self.actions.push(Action::CutTail { bytes, offsets: behind });
             return Ok(());
         }
+
         let goes_on = match other {
             Some(other) => self.goes_on(other, &bytes)?,
             None => None,
@@ -158,6 +169,7 @@ impl Mending<'_> {
         let Some(end) = frames_end else { return Ok(None) };
         let mut patched = self.patched.clone();
         patched.put(&(tail.start..end), Source::Copy(Arc::clone(&other.file)));
+
         let filled = map(&patched, &self.laid_open())?;
         let follows = filled.parts.iter().any(|part| {
             matches!(part.label, Label::Frames { .. })

@@ -72,9 +72,11 @@ fn a_missing_or_wrong_master_key_changes_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let open = |number| Log::open_encrypted(dir.path(), Retention::All, &masters(&[number]));
     open(1).unwrap().append([SECRET]).unwrap();
+
     let before = contents(&OsStorage, dir.path());
     assert_fails(Log::open(dir.path(), Retention::All), "E1901");
-    let (error, ids) = (open(2).unwrap_err().to_string(), masters(&[1, 2]).ids());
+    let error = open(2).unwrap_err().to_string();
+    let ids = masters(&[1, 2]).ids();
     assert!(error.contains(&format!("Needed: {}. Given: {}.", ids[0], ids[1])), "{error}");
     assert!(contents(&OsStorage, dir.path()) == before);
     assert_eq!(values(&open(1).unwrap()), [SECRET]);
@@ -88,6 +90,7 @@ fn a_crash_at_any_step_of_enabling_or_of_a_new_master_key_loses_nothing() {
             let stopped = clean.fork();
             let engine = engine(&stopped);
             stopped.stop_at(stopped.changes() + point);
+
             let is_acknowledged = open_in(&engine, &[2, 1]).and_then(|log| log.append([SECRET])).is_ok();
             drop(engine);
             for crash in [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed: point }] {
@@ -95,6 +98,7 @@ fn a_crash_at_any_step_of_enabling_or_of_a_new_master_key_loses_nothing() {
                 disk.crash(crash);
                 open(&disk, if is_acknowledged { &[2] } else { &[2, 1] }).unwrap().append([SECRET]).unwrap();
                 disk.crash(Crash::LoseUnsynced);
+
                 let found = values(&open(&disk, &[2]).unwrap());
                 assert!(found == ["first", SECRET, SECRET] || !is_acknowledged && found == ["first", SECRET]);
                 let old = masters(&[1]).ids()[0].to_string();
@@ -102,6 +106,7 @@ fn a_crash_at_any_step_of_enabling_or_of_a_new_master_key_loses_nothing() {
                 assert!(key_files(&disk).len() >= 2 * (before.len() + 1), "a new master key adds a key");
                 assert!(!has_secret(&disk), "{point}, {crash:?}");
             }
+
             if is_acknowledged {
                 assert!(point > 10);
                 break;
@@ -126,6 +131,7 @@ fn one_copy_of_a_key_restores_the_other_and_no_new_key_replaces_both() {
             assert_eq!(values(&open(&disk, &[1]).unwrap()), ["first"]);
             assert_eq!(key_files(&disk), files);
         }
+
         files.iter().for_each(|file| harm(&disk, file));
         assert_fails(open(&disk, &[1]), code);
         assert!(key_files(&disk).iter().all(|file| files.contains(file)));
@@ -138,6 +144,7 @@ fn a_reader_stops_at_a_forged_group_and_recovery_keeps_it() {
     let log = open(&disk, &[1]).unwrap();
     let mut bytes = log.batches().reader().read(Offset(0), 1).unwrap().batches[0].to_vec();
     bytes[100] ^= 1;
+
     let crc = crc32c::crc32c(&bytes[21..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     let forged = Batch::copied(StoredBatch::parse(bytes.into(), BatchLimits::CAP).unwrap());
@@ -159,6 +166,7 @@ fn a_removal_takes_the_keys_only_together_with_the_records() {
         let disk = clean.fork();
         let stopped = engine(&disk);
         disk.stop_at(disk.changes() + point);
+
         let is_done = stopped.remove_log(ONLY_LOG).is_ok();
         drop(stopped);
         disk.crash(Crash::PowerCut { seed: point });
@@ -166,6 +174,7 @@ fn a_removal_takes_the_keys_only_together_with_the_records() {
             Ok(log) => assert_eq!((log.end(), key_files(&disk).len()), (0, 0)),
             Err(_) => assert!(!is_done && values(&open(&disk, &[1]).unwrap()) == ["first"]),
         }
+
         if is_done {
             break;
         }
@@ -175,12 +184,14 @@ fn a_removal_takes_the_keys_only_together_with_the_records() {
 /// Regression: release 0.1.0 opened an encrypted log, and appended plain records. It reads only format 1 of the identity.
 #[test]
 fn an_encrypted_log_closes_its_directory_to_release_0_1_for_good() {
-    let (disk, copies) = (written(&[]), ["/data/identity/a", "/data/identity/b"].map(Path::new));
+    let disk = written(&[]);
+    let copies = ["/data/identity/a", "/data/identity/b"].map(Path::new);
     let formats = || copies.map(|copy| read_whole(disk.storage().as_ref(), copy, 4096).unwrap()[12]);
     assert_eq!(formats(), [1, 1]);
     drop(open(&disk, &[1]).unwrap());
     disk.crash(Crash::LoseUnsynced);
     assert_eq!(formats(), [2, 2]);
+
     for copy in copies {
         disk.flip_bit(copy, Position(12), 0).unwrap();
         drop(engine(&disk));
@@ -190,7 +201,8 @@ fn an_encrypted_log_closes_its_directory_to_release_0_1_for_good() {
 
 #[test]
 fn the_largest_batch_fits_its_frame_when_it_is_encrypted() {
-    let (dir, value) = (tempfile::tempdir().unwrap(), vec![7; BATCH_BYTES_CAP - 74]);
+    let dir = tempfile::tempdir().unwrap();
+    let value = vec![7; BATCH_BYTES_CAP - 74];
     let open = || Log::open_encrypted(dir.path(), Retention::All, &masters(&[1])).unwrap();
     let log = open();
     log.append([&value]).unwrap();
@@ -201,7 +213,8 @@ fn the_largest_batch_fits_its_frame_when_it_is_encrypted() {
 
 #[test]
 fn a_start_leaves_the_key_files_of_a_channel_in_place() {
-    let (disk, masters) = (written(&[]), masters(&[1]));
+    let disk = written(&[]);
+    let masters = masters(&[1]);
     let key = masters.new_key(masters.ids()[0], 0, &SystemEntropy).unwrap();
     let dir = key_file::directory(Path::new("/data"), ONLY_LOG.generation);
     key_file::write(disk.storage().as_ref(), &dir, &key).unwrap();

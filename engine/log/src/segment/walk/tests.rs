@@ -44,15 +44,18 @@ fn lengths_that_nobody_vouches_for_are_not_read() {
     let good = Position(wide(bytes.len()));
     bytes.extend(good_frame(good));
     bytes.resize(4 << 20, 0xee);
+
     let disk = SimDisk::new(1);
     let file = disk.storage().open(Path::new("/segment"), OpenMode::CreateNew).unwrap();
     file.write_at(Position::ZERO, &[&bytes]).unwrap();
     disk.note_calls();
+
     let limit = wide(bytes.len());
     let mut walk = Walk::new(file.as_ref(), TAG, Depth::Full, Position::ZERO, limit, None);
     assert!(matches!(walk.step().unwrap(), Step::Fault(FrameFault::HeaderChecksum { .. })));
     assert_eq!(walk.resync().unwrap().map(|walked| walked.position), Some(good));
     assert_eq!(walk.resync().unwrap(), None);
+
     let reads = disk.calls().into_iter().filter(|call| call.operation == Operation::Read);
     let read: u64 = reads.map(|call| call.bytes).sum();
     assert!(read <= limit + wide(READ_AHEAD), "{read} bytes were read of {limit}");

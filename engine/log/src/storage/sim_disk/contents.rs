@@ -194,6 +194,7 @@ impl Contents {
                 }
             }
         }
+
         if let Some(lowest) = lowest_cut {
             self.durable.take_tail(&self.cached, lowest);
         }
@@ -239,6 +240,7 @@ impl Contents {
                 Style::LoseAll | Style::KeepAll | Style::Mixed => self.unsynced.len(),
             };
             let mut lengths = Lengths::choose(style, changes, &running, chance);
+
             for change in &self.unsynced {
                 match change {
                     Unsynced::Write { position, bytes } => {
@@ -247,6 +249,7 @@ impl Contents {
                         if running.len() > before {
                             lengths.grew(before, running.len(), chance);
                         }
+
                         let fate = Fate::choose(style, bytes.len(), chance);
                         keep_sectors(&mut result, &running, *position, bytes.len(), fate, chance);
                     }
@@ -260,6 +263,7 @@ impl Contents {
             }
             result.truncate(lengths.len);
         }
+
         std::mem::take(&mut self.stuck).into_iter().for_each(|page| result.clear_page(page));
         self.holes.retain(|page| {
             let mut found = ZERO_PAGE;
@@ -304,6 +308,7 @@ fn keep_sectors(
         if result.holds_same(running, sector) {
             continue;
         }
+
         let kept = match fate {
             Fate::Lost => false,
             Fate::Kept => true,
@@ -330,6 +335,7 @@ impl Lengths {
             let left = changes.saturating_sub(chance.up_to(changes));
             return Self { left, ragged: false, len: durable.len() };
         }
+
         let mixed = style == Style::Mixed;
         // Half of the time all length changes are kept. That is the hardest case if the data is
         // lost.

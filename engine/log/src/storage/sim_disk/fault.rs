@@ -253,6 +253,7 @@ impl Faults {
                 fault.after = fewer;
                 return true;
             }
+
             struck = Some(Struck { failure: fault.failure.clone(), written: fault.written });
             fault.lasting == Lasting::Always
         });

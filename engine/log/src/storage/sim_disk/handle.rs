@@ -69,18 +69,21 @@ impl File for SimFile {
         if let Some(struck) = struck {
             return Err(struck.failure.error());
         }
+
         let contents = state.names.contents(self.ino)?;
         let image = contents.cached();
         let end = u64::try_from(buf.len()).ok().and_then(|len| position.get().checked_add(len));
         if buf.is_empty() {
             return Ok(());
         }
+
         let Some(end) = end.filter(|end| *end <= image.len()) else {
             return Err(ErrorKind::UnexpectedEof.into());
         };
         if !contents.is_readable(position.get(), end) {
             return Err(Failure::Io.error());
         }
+
         image.read(position.get(), buf);
         Ok(())
     }
@@ -91,6 +94,7 @@ impl File for SimFile {
         let detail = xxh3_64_with_seed(&bytes, position.get());
         let struck = state.begin(Operation::Write, &self.path, detail)?;
         state.faults.note_range(position, bytes.len());
+
         let Some(Struck { failure, written }) = struck else {
             return state.write(self.ino, position.get(), &bytes);
         };
@@ -123,11 +127,13 @@ impl File for SimFile {
         if let Some(struck) = state.begin(Operation::Truncate, &self.path, len)? {
             return Err(struck.failure.error());
         }
+
         let contents = state.names.contents(self.ino)?;
         let before = contents.cached().len();
         if len != before && contents.splits_bad_page(len) {
             return Err(Failure::Io.error());
         }
+
         let cut_holes = state.names.contents(self.ino)?.hole_bytes(len..before);
         state.grow(before - cut_holes, len)?;
         state.names.contents_mut(self.ino)?.truncate(len);
@@ -139,6 +145,7 @@ impl File for SimFile {
         if let Some(struck) = state.begin(Operation::Truncate, &self.path, range.end)? {
             return Err(struck.failure.error());
         }
+
         let contents = state.names.contents_mut(self.ino)?;
         let before = contents.disk_bytes();
         contents.punch(range);

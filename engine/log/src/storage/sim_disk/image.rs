@@ -33,6 +33,7 @@ fn pieces(position: u64, len: usize) -> impl Iterator<Item = Piece> {
         if left == 0 {
             return None;
         }
+
         let start = usize::try_from(at.wrapping_rem(PAGE)).unwrap_or(0);
         let len = left.min(PAGE_LEN.saturating_sub(start));
         let piece = Piece { page: at.wrapping_div(PAGE), start, len };
@@ -71,6 +72,7 @@ impl Image {
             if is_zeros(from) && !self.pages.contains_key(&piece.page) {
                 continue;
             }
+
             let page = self.pages.entry(piece.page).or_insert_with(|| Arc::new([0; PAGE_LEN]));
             let end = piece.start.saturating_add(piece.len);
             if let Some(into) = Arc::make_mut(page).get_mut(piece.start..end) {
@@ -109,7 +111,9 @@ impl Image {
             (Some(ours), Some(theirs)) if Arc::ptr_eq(ours, theirs) => return true,
             (Some(_) | None, Some(_)) | (Some(_), None) => {}
         }
-        let (mut ours, mut theirs) = ([0; 512], [0; 512]);
+
+        let mut ours = [0; 512];
+        let mut theirs = [0; 512];
         self.read(position, &mut ours);
         other.read(position, &mut theirs);
         ours == theirs
@@ -165,6 +169,7 @@ impl Image {
         if position >= self.len {
             return false;
         }
+
         let mut byte = [0];
         self.read(position, &mut byte);
         self.put(position, &byte.map(|byte| byte ^ 1_u8.wrapping_shl(u32::from(bit))));

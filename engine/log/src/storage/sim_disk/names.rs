@@ -156,6 +156,7 @@ impl Names {
         if dir.cached.contains_key(&at.name) {
             return Err(ErrorKind::AlreadyExists.into());
         }
+
         dir.cached.insert(at.name.clone(), ino);
         self.nodes.insert(ino, node);
         self.next = self.next.saturating_add(1);
@@ -218,7 +219,8 @@ impl Names {
     /// Renames. Returns the bytes freed by a replaced file.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<u64> {
         let ino = self.find(from)?;
-        let (from_place, to_place) = (self.place(from)?, self.place(to)?);
+        let from_place = self.place(from)?;
+        let to_place = self.place(to)?;
         let holder = |path| self.mount_of(crate::storage::parent(path));
         if holder(from) != holder(to) {
             return Err(ErrorKind::CrossesDevices.into());
@@ -226,13 +228,16 @@ impl Names {
         if self.mounts.contains(from) || self.mounts.contains(to) {
             return Err(ErrorKind::ResourceBusy.into());
         }
+
         if from_place == to_place {
             return Ok(0);
         }
+
         let moved_is_dir = self.dir(ino).is_ok();
         if moved_is_dir && to.starts_with(from) {
             return Err(ErrorKind::InvalidInput.into());
         }
+
         let mut freed = 0;
         if let Some(replaced) = self.dir(to_place.dir)?.cached.get(&to_place.name) {
             match (self.nodes.get(replaced), moved_is_dir) {
@@ -244,6 +249,7 @@ impl Names {
                 (None, _) => return Err(ErrorKind::NotFound.into()),
             }
         }
+
         self.dir_mut(from_place.dir)?.cached.remove(&from_place.name);
         self.dir_mut(to_place.dir)?.cached.insert(to_place.name.clone(), ino);
         self.unsynced.push(Change::Moved { from: from_place, to: to_place, ino });
@@ -256,7 +262,9 @@ impl Names {
         // Earlier changes to the same file become durable first. Applied later, they would undo
         // this one.
         let mut inos = BTreeSet::new();
-        let (mut synced, mut left) = (Vec::new(), Vec::new());
+        let mut synced = Vec::new();
+        let mut left = Vec::new();
+
         for change in std::mem::take(&mut self.unsynced).into_iter().rev() {
             if change.touches(dir) || inos.contains(&change.ino()) {
                 inos.insert(change.ino());
@@ -265,6 +273,7 @@ impl Names {
                 left.push(change);
             }
         }
+
         left.reverse();
         synced.reverse();
         self.unsynced = left;
@@ -305,6 +314,7 @@ impl Names {
         if self.nodes.len() < self.swept.saturating_mul(2) {
             return;
         }
+
         let mut named: BTreeSet<Ino> = open.keys().copied().collect();
         named.insert(ROOT);
         for node in self.nodes.values() {
@@ -312,6 +322,7 @@ impl Names {
                 named.extend(dir.durable.values().chain(dir.cached.values()));
             }
         }
+
         for change in &self.unsynced {
             match change {
                 Change::Made { ino, .. } | Change::Removed { ino, .. } | Change::Moved { ino, .. } => {
@@ -319,6 +330,7 @@ impl Names {
                 }
             }
         }
+
         self.nodes.retain(|ino, _| named.contains(ino));
         self.swept = self.nodes.len().max(64);
     }
@@ -354,12 +366,14 @@ impl Names {
             }
             Style::Mixed | Style::Told => changes.into_iter().filter(|_| chance.one_in(2)).collect(),
         };
+
         self.settle(kept);
         for node in self.nodes.values_mut() {
             if let Node::Dir(dir) = node {
                 dir.cached.clone_from(&dir.durable);
             }
         }
+
         // Unreachable files are removed first, because their content makes no difference.
         let reachable: BTreeSet<Ino> = self.walk().into_iter().map(|(_, ino)| ino).collect();
         self.nodes.retain(|ino, _| *ino == ROOT || reachable.contains(ino));

@@ -30,6 +30,7 @@ impl Storage for SimDisk {
                 state.names.create(path)?
             }
         };
+
         let count = state.open.entry(ino).or_insert(0);
         *count = count.saturating_add(1);
         let session = state.session;
@@ -62,6 +63,7 @@ impl Storage for SimDisk {
         if let Some(struck) = state.begin(Operation::Rename, from, detail)? {
             return Err(struck.failure.error());
         }
+
         state.need_space_for_name(to)?;
         let replaced = state.names.find(to).ok();
         let bytes = state.names.rename(from, to)?;
@@ -113,10 +115,12 @@ impl Storage for SimDisk {
             found => found?,
         };
         state.names.contents(ino)?;
+
         let path: PathBuf = path.components().collect();
         if state.locks.contains_key(&path) {
             return Err(ErrorKind::ResourceBusy.into());
         }
+
         let number = state.next_lock;
         state.next_lock = number.saturating_add(1);
         state.locks.insert(path.clone(), number);

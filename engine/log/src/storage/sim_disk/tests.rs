@@ -39,10 +39,16 @@ fn a_power_cut_keeps_what_was_synced_whatever_the_seed() {
 /// All states that recovery must handle occur. Otherwise crash tests would prove little.
 #[test]
 fn power_cuts_lose_tear_reorder_and_lengthen_without_data() {
-    let (mut lost, mut kept, mut torn, mut reordered, mut size_only, mut ragged) = (0, 0, 0, 0, 0, 0);
+    let mut lost = 0;
+    let mut kept = 0;
+    let mut torn = 0;
+    let mut reordered = 0;
+    let mut size_only = 0;
+    let mut ragged = 0;
     let (disk, file) = disk_with_file();
     file.write_at(Position(0), &[&[1; 2048]]).unwrap();
     file.write_at(Position(2048), &[&[2; 2048]]).unwrap();
+
     for seed in 0..500 {
         let disk = disk.fork();
         disk.crash(Crash::PowerCut { seed });
@@ -57,6 +63,7 @@ fn power_cuts_lose_tear_reorder_and_lengthen_without_data() {
         size_only += u32::from(left.len() == 4096 && first == [false; 4] && second == [false; 4]);
         ragged += u32::from(!left.len().is_multiple_of(2048));
     }
+
     let seen = [lost, kept, torn, reordered, size_only, ragged];
     assert!(seen.iter().all(|times| *times > 3), "{seen:?}");
 }
@@ -78,16 +85,19 @@ fn two_writes_to_one_sector_never_leave_the_later_without_the_earlier() {
 
 #[test]
 fn names_survive_a_power_cut_only_after_their_directory_is_synced() {
-    let (mut seen_old, mut seen_new) = (false, false);
+    let mut seen_old = false;
+    let mut seen_new = false;
     for seed in 0..100 {
         let (disk, file) = disk_with_file();
         file.write_at(Position(0), &[b"old"]).unwrap();
         file.sync().unwrap();
+
         let new = disk.open(Path::new("/data/new"), OpenMode::CreateNew).unwrap();
         new.write_at(Position(0), &[b"new"]).unwrap();
         new.sync().unwrap();
         disk.rename(Path::new("/data/new"), Path::new(FILE)).unwrap();
         disk.crash(Crash::PowerCut { seed });
+
         match contents(&disk).as_slice() {
             b"old" => seen_old = true,
             b"new" => seen_new = true,
@@ -102,6 +112,7 @@ fn a_replaced_file_is_the_old_or_the_new_at_every_point_of_a_power_cut() {
     let (clean, file) = disk_with_file();
     file.write_at(Position(0), &[b"old"]).unwrap();
     file.sync().unwrap();
+
     let before = clean.changes();
     replace_file(&clean.fork(), Path::new(FILE), b"newer").unwrap();
     for stop in 0..8 {
@@ -127,6 +138,7 @@ fn a_dead_process_loses_nothing_it_wrote_but_its_handles_and_locks() {
     assert_eq!(file.write_at(Position(0), &[b"ghost"]).unwrap_err().kind(), ErrorKind::NotConnected);
     assert_eq!(file.sync().unwrap_err().kind(), ErrorKind::NotConnected);
     assert_eq!(contents(&disk), b"cached");
+
     let _new_lock = disk.lock(Path::new("/data/lock")).unwrap();
     drop(old_lock);
     let error = disk.lock(Path::new("/data/lock")).unwrap_err();
@@ -135,6 +147,7 @@ fn a_dead_process_loses_nothing_it_wrote_but_its_handles_and_locks() {
         ErrorKind::ResourceBusy,
         "the old guard must not release the new process's lock"
     );
+
     // Data in the cache is not durable: a power cut still loses it.
     disk.crash(Crash::LoseUnsynced);
     assert_eq!(contents(&disk), b"");
@@ -162,6 +175,7 @@ fn a_failed_sync_lies_to_the_next_process_too() {
         assert!(file.sync().is_err());
         disk.crash(Crash::ProcessOnly);
         assert_eq!(contents(&disk), b"data");
+
         let file = disk.open(Path::new(FILE), OpenMode::ReadWrite).unwrap();
         if dropped {
             file.drop_cached(0..4_096);
@@ -169,6 +183,7 @@ fn a_failed_sync_lies_to_the_next_process_too() {
         if written_again {
             file.write_at(Position(0), &[b"data"]).unwrap();
         }
+
         file.sync().unwrap();
         disk.crash(Crash::LoseUnsynced);
         assert_eq!(contents(&disk) == b"data", dropped && written_again);
@@ -194,12 +209,14 @@ fn a_misdirected_write_lands_elsewhere_and_lengthens_nothing() {
     let other = disk.open(Path::new("/data/other"), OpenMode::CreateNew).unwrap();
     other.write_at(Position(0), &[b"victim"]).unwrap();
     other.sync().unwrap();
+
     let path = PathBuf::from("/data/other");
     let failure = Failure::Misdirected { path: path.clone(), position: Position(4) };
     disk.inject(Fault::next(Operation::Write, failure).on_path("log"));
     file.write_at(Position(0), &[b"astray"]).unwrap();
     file.sync().unwrap();
     assert_eq!(read_whole(&disk, &path, 100).unwrap(), b"victas");
+
     disk.sync_dir(Path::new("/data")).unwrap();
     disk.crash(Crash::LoseUnsynced);
     assert_eq!(contents(&disk), b"");
@@ -222,6 +239,7 @@ fn calls_are_noted_with_their_range() {
     disk.note_calls();
     file.write_at(Position(7), &[b"da", b"ta"]).unwrap();
     file.sync().unwrap();
+
     let call = |operation, position, bytes| Call {
         operation,
         path: PathBuf::from(FILE),
@@ -238,6 +256,7 @@ fn faults_strike_their_operation_path_and_turn() {
     fault.after = 1;
     fault.lasting = Lasting::Always;
     disk.inject(fault);
+
     let other = disk.open(Path::new("/data/other"), OpenMode::CreateNew).unwrap();
     other.write_at(Position(0), &[b"x"]).unwrap();
     file.write_at(Position(0), &[b"first"]).unwrap();
@@ -245,6 +264,7 @@ fn faults_strike_their_operation_path_and_turn() {
         let error = file.write_at(Position(5), &[b"second"]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::StorageFull);
     }
+
     disk.clear_faults();
     file.write_at(Position(5), &[b"second"]).unwrap();
     disk.inject(Fault::next(Operation::Rename, Failure::Io));
@@ -257,11 +277,13 @@ fn a_full_disk_refuses_growth_until_space_comes_back() {
     let (disk, file) = disk_with_file();
     disk.set_free_bytes(1000);
     file.write_at(Position(0), &[&[1; 900]]).unwrap();
+
     let error = file.write_at(Position(900), &[&[1; 200]]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::StorageFull);
     file.write_at(Position(0), &[&[2; 900]]).unwrap();
     file.truncate(100).unwrap();
     assert_eq!(disk.free_bytes(Path::new("/")).unwrap(), 900);
+
     drop(file);
     disk.remove(Path::new(FILE)).unwrap();
     assert_eq!(disk.free_bytes(Path::new("/")).unwrap(), 1000);
@@ -301,6 +323,7 @@ fn equal_calls_leave_equal_traces_and_images() {
         disk.crash(Crash::PowerCut { seed });
         (disk.trace(), disk.fingerprint())
     };
+
     assert_eq!(run(3), run(3));
     let images: BTreeSet<u64> = (0..40).map(|seed| run(seed).1).collect();
     assert!(images.len() > 5, "different seeds give only {} images", images.len());
@@ -330,6 +353,7 @@ fn a_file_moved_before_its_making_was_synced_has_one_name() {
     for dir in ["/from", "/to"] {
         storage.create_dir(Path::new(dir)).unwrap();
     }
+
     storage.sync_dir(Path::new("/")).unwrap();
     storage.open(Path::new("/from/a"), OpenMode::CreateNew).unwrap();
     storage.rename(Path::new("/from/a"), Path::new("/to/a")).unwrap();
@@ -347,9 +371,13 @@ fn all_that_a_crash_may_leave_can_be_gone_through() {
     let storage = disk.storage();
     storage.create_dir(Path::new("/d")).unwrap();
     storage.sync_dir(Path::new("/")).unwrap();
+
     let file = storage.open(Path::new("/d/f"), OpenMode::CreateNew).unwrap();
     file.write_at(Position::ZERO, &[&[7; 1024]]).unwrap();
-    let (mut images, mut tried, mut path) = (BTreeSet::new(), 0, Some(Vec::new()));
+    let mut images = BTreeSet::new();
+    let mut tried = 0;
+    let mut path = Some(Vec::new());
+
     while let Some(told) = path {
         let crashed = disk.fork();
         let taken = crashed.crash_choosing(&told);
@@ -357,6 +385,7 @@ fn all_that_a_crash_may_leave_can_be_gone_through() {
         tried += 1;
         path = next_path(&taken);
     }
+
     // No name; length 0, whatever the data; full length with neither, either or both sectors.
     assert_eq!(images.len(), 1 + 1 + 4);
     assert_eq!(tried, 1 + 2 * 4);

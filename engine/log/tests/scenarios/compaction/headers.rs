@@ -42,6 +42,7 @@ fn any_damaged_byte_of_a_header_and_a_damaged_footer_are_repaired() {
     let (replica, bases) = compacted_replica();
     let whole = replica.files();
     assert!(records(&replica.reader(), 0)[0].0 >= bases[2], "the first read passes two segments");
+
     let (path, Content(bytes)) = &whole[1];
     let last = u64::try_from(bytes.len()).unwrap() - 1;
     for position in (0..80).chain([last]) {
@@ -57,7 +58,8 @@ fn any_damaged_byte_of_a_header_and_a_damaged_footer_are_repaired() {
 fn a_header_that_nothing_proves_is_reported_and_left_to_another_replica() {
     for is_misdirected in [false, true] {
         let (replica, bases) = compacted_replica();
-        let (reader, whole) = (replica.reader(), replica.files());
+        let reader = replica.reader();
+        let whole = replica.files();
         let all = records(&reader, 0);
         if is_misdirected {
             let file = replica.disk.storage().open(&segment_path(bases[1]), OpenMode::ReadWrite).unwrap();
@@ -66,6 +68,7 @@ fn a_header_that_nothing_proves_is_reported_and_left_to_another_replica() {
         } else {
             damage_header(&replica.disk, bases[1]);
         }
+
         let damaged = replica.files();
 
         let bad = reader.verify(Offset::ZERO, u64::MAX).unwrap().bad;
@@ -90,7 +93,9 @@ fn a_header_that_nothing_proves_is_reported_and_left_to_another_replica() {
 fn a_merge_gives_a_restored_copy_no_digest() {
     let (disk, state) = restored_copy();
     let other = Replica::on(disk.fork(), &state);
-    let (goal, base) = (goal(&other.reader()), other.reader().segment_files()[1].base);
+    let goal = goal(&other.reader());
+    let base = other.reader().segment_files()[1].base;
+
     // The merge takes the other frames with the first goal, and its own ones with the second.
     for tombstones in [Offset::ZERO, goal.tombstones] {
         let replica = Replica::on(disk.fork(), &state);

@@ -22,12 +22,14 @@ impl Replica {
         let mut merge = Merge::new(self.reader());
         while let Some(at) = merge.next_segment(goal) {
             let served = other.engine.serve_copy(LOG, at).unwrap().unwrap();
-            let (mut copy, mut position) = (merge.begin_fetch().ok()?, 0);
+            let mut copy = merge.begin_fetch().ok()?;
+            let mut position = 0;
             while position < served.bytes() {
                 let bytes = served.read(position, 1_000).unwrap();
                 position += u64::try_from(bytes.len()).unwrap();
                 copy.push(&bytes).ok()?;
             }
+
             match merge.write(&copy, goal).ok()? {
                 Some(mut merged) => drop(merge.replace(&mut merged).ok()?.unwrap()),
                 None => merge.skip(),
@@ -51,14 +53,18 @@ fn written_with_many_keys() -> (SimDisk, LogState) {
     for index in 1..=LAST {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for random in (0..=mixed(index) % 2).map(|record| mixed(index * 10 + record)) {
-            let (key, value) = (format!("key {}", random % 90), format!("{random:060}"));
+            let key = format!("key {}", random % 90);
+            let value = format!("{random:060}");
             let value = (!(random / 90).is_multiple_of(3)).then_some(value.as_bytes());
             assert_eq!(builder.push(TimestampMs(1), Some(key.as_bytes()), value, &[]), Ok(Pushed::Taken));
         }
-        let (raft_index, leader_epoch) = (RaftIndex(index), LeaderEpoch(5));
+
+        let raft_index = RaftIndex(index);
+        let leader_epoch = LeaderEpoch(5);
         let stamp = AppendStamp { raft_index, append_time: TimestampMs(1), leader_epoch, chain: None };
         writer.append(&builder.build(None).unwrap(), stamp).unwrap();
     }
+
     make_checkpoint(&engine, LAST - 1, &writer);
     let state = make_checkpoint(&engine, LAST, &writer);
     (disk, state)
@@ -69,23 +75,28 @@ fn written_with_many_keys() -> (SimDisk, LogState) {
 fn a_merge_ends_with_the_files_of_an_undamaged_replica_or_leaves_the_damage() {
     let (disk, state) = written_with_many_keys();
     let whole = Replica::on(disk.fork(), &state);
-    let (bases, last) = (whole.bases(), goal(&whole.reader()).keys);
+    let bases = whole.bases();
+    let last = goal(&whole.reader()).keys;
     let last = CompactionGoal { keys: last, tombstones: last };
     whole.compact(last, KEYS_MAX, 1 << 20);
+
     let mut repaired = 0;
     let cases = sized(30, 300);
     for case in 0..cases {
         let random = |number: u64| mixed(case * 100 + number);
         let pick = |number: u64, count: usize| bases[usize::try_from(random(number)).unwrap() % count];
         let [(one, first), (other, second)] = [0, 10].map(|from| {
-            let (replica, keys) = (Replica::on(disk.fork(), &state), pick(from, bases.len()));
+            let replica = Replica::on(disk.fork(), &state);
+            let keys = pick(from, bases.len());
             let goal = CompactionGoal { keys, tombstones: pick(from + 1, bases.len()).min(keys) };
             replica.compact(goal, KEYS_MAX, 1 << 20);
             replica.damage(random(from + 2), pick(from + 3, bases.len() - 1));
             (replica, goal)
         });
+
         let goal = CompactionGoal { tombstones: first.tombstones.max(second.tombstones), ..last };
-        let (holes, others) = (one.reader().damage(), other.reader().damage());
+        let holes = one.reader().damage();
+        let others = other.reader().damage();
         let (behind, ahead) = if first.keys <= second.keys { (&holes, &others) } else { (&others, &holes) };
         let are_apart = holes[0].end <= others[0].start || others[0].end <= holes[0].start;
         let knows_deletions =
@@ -107,6 +118,7 @@ fn a_merge_ends_with_the_files_of_an_undamaged_replica_or_leaves_the_damage() {
             }
         }
     }
+
     let replicas = 2 * cases;
     assert!((replicas * 2 / 3..replicas).contains(&repaired), "{repaired} of {replicas} replicas");
 }
@@ -116,23 +128,28 @@ fn a_merge_ends_with_the_files_of_an_undamaged_replica_or_leaves_the_damage() {
 fn a_crash_at_any_point_of_a_merge_brings_no_deleted_key_back() {
     let (disk, state) = written_with_many_keys();
     let ahead = Replica::on(disk.fork(), &state);
-    let (bases, keys) = (ahead.bases(), goal(&ahead.reader()).keys);
+    let bases = ahead.bases();
+    let keys = goal(&ahead.reader()).keys;
     let goal = CompactionGoal { keys, tombstones: keys };
     ahead.compact(goal, KEYS_MAX, 1 << 20);
+
     let lost = segment_path(bases[bases.len() - 2].get());
     disk.storage().remove(&lost).unwrap();
     disk.storage().sync_dir(lost.parent().unwrap()).unwrap();
+
     let start = |disk: SimDisk| {
         let replica = Replica::on(disk, &state);
         replica.reader().verify(Offset::ZERO, u64::MAX).unwrap();
         replica
     };
+
     for points in 0.. {
         let replica = start(disk.fork());
         replica.disk.stop_at(replica.disk.changes() + points);
         let is_done = replica.merge(&ahead, goal).is_some() && !replica.disk.is_stopped();
         let Replica { disk: stopped, engine, writer } = replica;
         drop((writer, engine));
+
         for crash in [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed: points }] {
             let disk = stopped.fork();
             disk.crash(crash);
@@ -141,6 +158,7 @@ fn a_crash_at_any_point_of_a_merge_brings_no_deleted_key_back() {
             again.compact(goal, KEYS_MAX, 1 << 20);
             assert_eq!(again.files(), ahead.files(), "point {points}, {crash:?}");
         }
+
         if is_done {
             assert!(points > 20, "{points} points");
             break;
@@ -157,6 +175,7 @@ fn a_lost_file_behind_an_intact_one_is_merged() {
     let goal = CompactionGoal { keys: goal(&ahead.reader()).keys, tombstones: bases[1] };
     ahead.compact(goal, KEYS_MAX, 1 << 20);
     disk.storage().remove(&segment_path(bases[3].get())).unwrap();
+
     let replica = Replica::on(disk, &state);
     replica.reader().verify(Offset::ZERO, u64::MAX).unwrap();
     replica.merge(&ahead, goal).unwrap();
@@ -167,15 +186,19 @@ fn a_lost_file_behind_an_intact_one_is_merged() {
 #[test]
 fn a_copy_that_ends_too_early_replaces_nothing() {
     let (disk, state) = written_with_many_keys();
-    let (other, replica) = (Replica::on(disk.fork(), &state), Replica::on(disk, &state));
-    let (goal, bases) = (goal(&other.reader()), other.bases());
+    let other = Replica::on(disk.fork(), &state);
+    let replica = Replica::on(disk, &state);
+    let goal = goal(&other.reader());
+    let bases = other.bases();
     replica.damage(0, bases[0]);
+
     let served = other.engine.serve_copy(LOG, bases[0]).unwrap().unwrap();
     let file = served.read(0, 1 << 20).unwrap();
     let mut merge = Merge::new(replica.reader());
     merge.next_segment(goal).unwrap();
     for end in 1..=bases[1].get() {
-        let (mut copy, fields) = (merge.begin_fetch().unwrap(), [0, end].map(u64::to_le_bytes).concat());
+        let mut copy = merge.begin_fetch().unwrap();
+        let fields = [0, end].map(u64::to_le_bytes).concat();
         copy.push(&[&file[..], &fields, &crc32c::crc32c(&fields).to_le_bytes()].concat()).unwrap();
         assert_eq!(merge.write(&copy, goal).unwrap().is_some(), end == bases[1].get(), "{end}");
     }

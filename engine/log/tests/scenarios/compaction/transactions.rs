@@ -52,7 +52,8 @@ impl Written {
             aborted.extend(put(writer, &of_transaction(0, 3)));
             let mut open: BTreeMap<i64, Vec<u64>> = BTreeMap::new();
             for step in 1..=STEPS {
-                let (random, producer) = (mixed(step * 7), i64::try_from(step % 3).unwrap());
+                let random = mixed(step * 7);
+                let producer = i64::try_from(step % 3).unwrap();
                 if random.is_multiple_of(7) {
                     put(writer, &keyed(step, false));
                 }
@@ -65,6 +66,7 @@ impl Written {
                     finish(writer, producer, TransactionEnd::Aborted);
                     aborted.extend(open.remove(&producer).unwrap());
                 }
+
                 if step == STEPS / 4 {
                     finish(writer, 3, TransactionEnd::Aborted);
                 }
@@ -73,7 +75,8 @@ impl Written {
     }
 
     fn by(write: impl FnOnce(&mut LogWriter, &mut BTreeSet<u64>)) -> Self {
-        let (disk, mut aborted) = (formatted(1), BTreeSet::new());
+        let disk = formatted(1);
+        let mut aborted = BTreeSet::new();
         let engine = engine(&disk);
         let (mut writer, _) = open(&engine, None);
         write(&mut writer, &mut aborted);
@@ -91,7 +94,8 @@ impl Written {
     /// The records below the last stable offset that were not aborted.
     fn valid(&self) -> Vec<Seen> {
         let replica = self.replica(self.disk.fork());
-        let (mut all, stable) = (records(&replica.reader(), 0), replica.reader().stable_end());
+        let mut all = records(&replica.reader(), 0);
+        let stable = replica.reader().stable_end();
         all.retain(|(offset, ..)| !self.aborted.contains(offset) && *offset < stable.get());
         all
     }
@@ -99,16 +103,20 @@ impl Written {
 
 /// What a reader of committed records gets.
 fn committed(reader: &LogReader) -> Vec<Seen> {
-    let (mut at, mut seen, stable) = (Offset::ZERO, Vec::new(), reader.seeing(Visible::Stable));
+    let mut at = Offset::ZERO;
+    let mut seen = Vec::new();
+    let stable = reader.seeing(Visible::Stable);
     while at < stable.end() {
         let read = stable.read(at, 1 << 20).unwrap();
         for batch in read.batches.into_iter().map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()) {
-            let (producer, base) = (ProducerId(batch.header().producer_id), batch.base_offset().unwrap());
+            let producer = ProducerId(batch.header().producer_id);
+            let base = batch.base_offset().unwrap();
             let mut search = Outcomes::search(base);
             while batch.is_transactional() && !batch.is_control() && search.of(producer, base).is_none() {
                 assert!(search.next() < reader.end(), "nothing proves the outcome at {base}");
                 reader.search_outcomes(&mut search, 4_000).unwrap();
             }
+
             if !batch.is_transactional() || search.of(producer, base) == Some(TransactionEnd::Committed) {
                 let records = Records::of(&batch).unwrap().map(Result::unwrap);
                 seen.extend(records.map(|record| (record.offset.get(), record.key.unwrap(), record.value)));
@@ -126,7 +134,8 @@ fn stable_goal(reader: &LogReader) -> CompactionGoal {
 
 /// The offsets of the control batches with this outcome.
 fn ends(reader: &LogReader, end: TransactionEnd) -> Vec<u64> {
-    let (mut at, mut found) = (Offset::ZERO, Vec::new());
+    let mut at = Offset::ZERO;
+    let mut found = Vec::new();
     while at < reader.end() {
         let read = reader.read(at, 1 << 20).unwrap();
         let ending =
@@ -141,9 +150,10 @@ fn ends(reader: &LogReader, end: TransactionEnd) -> Vec<u64> {
 fn aborted_records_are_removed_and_replace_nothing() {
     let written = Written::mixed();
     let replica = written.replica(written.disk.fork());
-    let (reader, valid) = (replica.reader(), written.valid());
-    let (commits, aborts) =
-        (ends(&reader, TransactionEnd::Committed), ends(&reader, TransactionEnd::Aborted));
+    let reader = replica.reader();
+    let valid = written.valid();
+    let commits = ends(&reader, TransactionEnd::Committed);
+    let aborts = ends(&reader, TransactionEnd::Aborted);
     assert!(aborts.len() > ABORTS_LISTED, "{} aborts need no search", aborts.len());
     assert_eq!(committed(&reader), valid);
     let goal = stable_goal(&reader);
@@ -155,9 +165,11 @@ fn aborted_records_are_removed_and_replace_nothing() {
     assert!(
         records(&reader, 0).iter().all(|(offset, ..)| !below(*offset) || !written.aborted.contains(offset))
     );
+
     let mut stored =
         headers(&replica.disk).into_iter().filter(|header| below(header.base_offset.unsigned_abs()));
     assert!(stored.all(|header| header.is_control() || !header.is_transactional()));
+
     let young: Vec<_> = commits.iter().copied().filter(|at| *at >= goal.tombstones.get()).collect();
     assert!(young.len() < commits.len());
     assert_eq!(
@@ -187,9 +199,11 @@ fn replicas_that_compact_transactions_in_different_steps_have_the_same_files() {
 fn a_crash_during_a_compaction_changes_no_outcome() {
     let written = Written::mixed();
     let undisturbed = written.replica(written.disk.fork());
-    let (valid, goal) = (written.valid(), stable_goal(&undisturbed.reader()));
+    let valid = written.valid();
+    let goal = stable_goal(&undisturbed.reader());
     let before = undisturbed.disk.changes();
     undisturbed.compact(goal, KEYS_MAX, 1 << 20);
+
     // The existing enumeration covers each call. Here it matters which segments were replaced.
     for point in (0..undisturbed.disk.changes() - before).step_by(23) {
         let replica = written.replica(written.disk.fork());
@@ -205,9 +219,11 @@ fn a_crash_during_a_compaction_changes_no_outcome() {
                 }
             }
         }
+
         let Replica { disk, engine, writer } = replica;
         drop((writer, engine));
         disk.crash(Crash::PowerCut { seed: point });
+
         let again = written.replica(disk);
         let left = committed(&again.reader());
         assert!(compacted(&valid, goal).iter().all(|record| left.contains(record)), "point {point}");
@@ -224,7 +240,8 @@ fn a_compaction_waits_for_an_open_transaction_and_removes_it_after_its_abort() {
         aborted.extend((0..40).flat_map(|number| put(writer, &of_transaction(number, 1))));
     });
     let mut replica = written.replica(written.disk.fork());
-    let (reader, files) = (replica.reader(), replica.files());
+    let reader = replica.reader();
+    let files = replica.files();
     let goal = CompactionGoal { keys: reader.compactable_end(reader.end()), tombstones: Offset::ZERO };
     let mut run = Compaction::new(reader.clone(), goal, Offset::ZERO, KEYS_MAX).unwrap();
     assert!((0..10).any(|_| run.step(1 << 20).unwrap() == CompactionStep::Waiting));
@@ -240,10 +257,12 @@ fn the_oldest_open_transaction_holds_back_a_stable_reader() {
     let (_disk, _engine, mut writer) = empty_replica(1);
     let stable = writer.reader().seeing(Visible::Stable);
     put(&mut writer, &keyed(0, false));
+
     let [older, newer] =
         [1, 2].map(|producer| Offset(*put(&mut writer, &of_transaction(1, producer)).start()));
     put(&mut writer, &keyed(2, false));
     assert_eq!(stable.read(Offset::ZERO, 1 << 20).unwrap().next, older);
+
     let woken = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&woken);
     let _waiting = stable.on_advance(older, Box::new(move || flag.store(true, Ordering::SeqCst)));
@@ -266,7 +285,9 @@ fn the_frames_show_the_transactions_and_damage_proves_no_commit() {
         finish(writer, 2, TransactionEnd::Committed);
         put(writer, &of_transaction(2, 3));
     });
-    let (engine, end) = (engine(&written.disk), written.state.end);
+
+    let engine = engine(&written.disk);
+    let end = written.state.end;
     let followed = || {
         let mut known = LogTransactions::default();
         engine.follow_transactions(LOG, Offset::ZERO..end, &mut known, drop).unwrap();
@@ -274,7 +295,8 @@ fn the_frames_show_the_transactions_and_damage_proves_no_commit() {
     };
     assert_eq!(followed(), written.known);
 
-    let (file, first) = (crate::world::read_file(&written.disk, &segment_path(0)), of_transaction(0, 1));
+    let file = crate::world::read_file(&written.disk, &segment_path(0));
+    let first = of_transaction(0, 1);
     let at = file.windows(first.body().len()).position(|bytes| bytes == first.body()).unwrap()
         + first.body().len();
     written.disk.flip_bit(&segment_path(0), Position(u64::try_from(at).unwrap()), 0).unwrap();
@@ -287,8 +309,10 @@ fn the_frames_show_the_transactions_and_damage_proves_no_commit() {
 fn a_merge_changes_no_outcome() {
     let written = Written::mixed();
     let ahead = written.replica(written.disk.fork());
-    let (valid, goal) = (written.valid(), stable_goal(&ahead.reader()));
+    let valid = written.valid();
+    let goal = stable_goal(&ahead.reader());
     ahead.compact(goal, KEYS_MAX, 1 << 20);
+
     for file in ahead.reader().segment_files().iter().filter(|file| file.base < goal.keys) {
         let behind = written.replica(written.disk.fork());
         behind.disk.flip_bit(&segment_path(file.base.get()), Position(500), 1).unwrap();

@@ -21,6 +21,7 @@ fn a_full_disk_refuses_writes_and_resumes_by_itself() {
     let options = Options { reserve_bytes: reserve, ..Options::new(NOW) };
     let engine = Engine::open(disk.storage(), data(), options).unwrap();
     assert!(engine.disk_space().reserve_held);
+
     let (log, _) = engine.open_log(LOG, CONFIG).unwrap();
     let mut acknowledged: usize = 0;
     let refused = loop {
@@ -30,6 +31,7 @@ fn a_full_disk_refuses_writes_and_resumes_by_itself() {
         }
         assert!(acknowledged < 100);
     };
+
     assert!(matches!(refused, EmbeddedError::Append(AppendError::DiskFull { .. })), "{refused}");
     assert!(engine.disk_space().refuses_writes);
     assert_eq!(read_all(&log.reader(), Offset(0)).unwrap().len(), acknowledged);
@@ -49,6 +51,7 @@ fn an_append_does_not_pay_for_the_reserve() {
     let (log, _) = engine.open_log(LOG, CONFIG).unwrap();
     let reserve = data().join("reserve");
     let held = || disk.files().contains(&reserve);
+
     // The last append that fits uses the reserve.
     while log.append_durable(&batch(1, 1, 900_000), NOW).is_ok() {}
     assert!(!held());
@@ -56,6 +59,7 @@ fn an_append_does_not_pay_for_the_reserve() {
     disk.note_calls();
     log.append_durable(&batch(2, 1, 10), NOW).unwrap();
     assert!(disk.calls().iter().all(|call| call.path != reserve), "the append does not touch the reserve");
+
     log.idle().unwrap();
     assert!(held(), "allocated by the idle call");
     assert!(!engine.disk_space().refuses_writes);
@@ -88,6 +92,7 @@ fn a_reserve_of_another_size_counts_until_there_is_free_space() {
         Engine::open(disk.storage(), data(), options).unwrap()
     };
     assert!(open(8 << 20).disk_space().reserve_held);
+
     disk.set_free_bytes(2 << 20);
     let space = open(4 << 20).disk_space();
     assert!(space.reserve_held && !space.refuses_writes, "{space:?}");
@@ -118,6 +123,7 @@ fn the_reserve_is_not_filled_with_zeros_nor_by_logs_that_have_not_asked() {
     while engine.disk_space().reserve_held {
         log.append_durable(&batch(2, 1, 500_000), NOW).unwrap();
     }
+
     let free = engine.disk_space().free_bytes;
     assert!(free > 3 << 20, "{free} bytes are left of the reserve");
     let refused = other.append(&batch(2, 1, 10), NOW);
@@ -135,6 +141,7 @@ fn after_a_full_disk_zeros_are_written_ahead_again() {
     let (log, _) = engine.open_log(LOG, config).unwrap();
     log.append_durable(&batch(1, 1, 400_000), NOW).unwrap();
     disk.set_free_bytes(0);
+
     let many: Vec<_> = (2..5).map(|number| batch(number, 1, 200_000)).collect();
     assert!(matches!(log.append_many(&many, NOW).unwrap_err().error, AppendError::DiskFull { .. }));
     disk.set_free_bytes(100 << 20);

@@ -44,15 +44,18 @@ fn logs() -> (SimDisk, Chain) {
     for log in &logs {
         append_durably(log, 0..6, 1, 1_500, NOW);
     }
+
     // Twice, because files named by the older checkpoint are kept.
     for _ in 0..2 {
         logs[0].trim(Offset(5)).unwrap();
         logs[1].trim(Offset(6)).unwrap();
     }
+
     for log in [LOG, PURGED, UNTOUCHED] {
         // The unlinking must survive every crash.
         disk.storage().sync_dir(&data().join(format!("logs/7/{}", log.partition))).unwrap();
     }
+
     let chain = logs[1].reader().end_and_chain().1;
     drop((logs, engine));
     disk.crash(Crash::ProcessOnly);
@@ -90,11 +93,13 @@ fn every_log_comes_back_by_itself_and_goes_on_where_it_ended() {
     assert!(engine.report().findings.iter().any(|finding| finding.row == "checkpoint_starts_lost"));
     drop(engine);
     assert_eq!(starts(&disk).len(), 2, "two checkpoints exist again");
+
     let quarantined = disk.files().into_iter().filter(|path| path.starts_with("/data/quarantine"));
     assert_eq!(quarantined.filter(|path| path.extension().is_some_and(|it| it == "piece")).count(), 2);
     check(&disk, chain);
     disk.crash(Crash::LoseUnsynced);
     check(&disk, chain);
+
     let engine = embedded_engine(&disk);
     assert!(engine.report().findings.is_empty(), "{:?}", engine.report().findings);
     let new = LogId { partition: Partition(9), ..LOG };
@@ -117,6 +122,7 @@ fn a_crash_anywhere_on_the_way_back_is_recovered_from() {
         if log.is_some() && !stopped.is_stopped() {
             break;
         }
+
         drop(log);
         for crash in [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed: points }] {
             let disk = stopped.fork();
@@ -139,6 +145,7 @@ fn a_crash_anywhere_in_a_purge_and_lost_starts_hand_out_no_offset_twice() {
     log.trim(Offset(1)).unwrap();
     drop(log);
     clean.crash(Crash::ProcessOnly);
+
     let mut points = 0;
     loop {
         let stopped = clean.fork();
@@ -153,6 +160,7 @@ fn a_crash_anywhere_in_a_purge_and_lost_starts_hand_out_no_offset_twice() {
                 Crash::PowerCut { seed: points * 10 + seed }
             });
             spoil_starts(&disk);
+
             for next in [6, 7] {
                 let (log, _) = shared(&disk);
                 let appended = log.append_durable(&batch(9, 1, 10), NOW).unwrap();
@@ -161,6 +169,7 @@ fn a_crash_anywhere_in_a_purge_and_lost_starts_hand_out_no_offset_twice() {
                 disk.crash(Crash::ProcessOnly);
             }
         }
+
         if done {
             break;
         }
@@ -181,6 +190,7 @@ fn a_file_that_outlived_its_purge_does_not_say_where_the_log_ends() {
     drop(log);
     disk.crash(Crash::ProcessOnly);
     assert_eq!(log_files(&disk).len(), 2, "{:?}", log_files(&disk));
+
     spoil_starts(&disk);
     let (log, _) = shared(&disk);
     let reader = log.reader();
@@ -202,11 +212,13 @@ fn an_end_that_only_the_checkpoint_knew_is_written_down_in_the_log() {
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk.storage().remove(&segment_path(4)).unwrap();
+
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, [Offset(4)..Offset(6)]);
     drop(log);
     disk.crash(Crash::LoseUnsynced);
     spoil_starts(&disk);
+
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, [Offset(4)..Offset(6)], "according to the second to last file");
     assert_eq!(log.append_durable(&batch(9, 1, 10), NOW).unwrap().base_offset, Offset(6));
@@ -219,6 +231,7 @@ fn the_name_of_a_damaged_end_marker_counts_but_not_that_of_a_zero_file() {
     let (disk, _) = lost();
     let end_marker = PathBuf::from("/data/logs/7/4").join(segment_path(6).file_name().unwrap());
     disk.flip_bit(&end_marker, Position(30), 3).unwrap();
+
     let zeros = disk.storage().open(&segment_path(900), OpenMode::CreateNew).unwrap();
     zeros.write_at(Position::ZERO, &[&[0; 200]]).unwrap();
     let engine = embedded_engine(&disk);
@@ -236,9 +249,11 @@ fn a_purged_log_is_sound_to_the_offline_tools() {
     for _ in 0..2 {
         log.trim(Offset(6)).unwrap();
     }
+
     drop(log);
     disk.crash(Crash::ProcessOnly);
     assert_eq!(log_files(&disk).len(), 1);
+
     let target = offline::find(disk.storage().as_ref(), data()).unwrap();
     let verified = offline::verify(disk.storage().as_ref(), &target, &mut |_| {});
     assert!(
@@ -262,15 +277,18 @@ fn checkpoints_that_the_disk_refuses_for_a_moment_are_used_when_it_gives_them() 
         for _ in 0..refused {
             disk.inject(Fault::next(Operation::Open, Failure::NoHandles).on_path(".ckpt"));
         }
+
         let engine = embedded_engine(&disk);
         disk.clear_faults();
         // The start tries to read each of the two three times.
         let (start, lost) = if refused < 6 { (Offset(5), 0) } else { (Offset(4), 2) };
         assert_eq!(engine.open_log(LOG, CONFIG).unwrap().0.reader().start(), start, "{refused} refused");
+
         let (other, _) = engine.open_log(UNTOUCHED, CONFIG).unwrap();
         for _ in 0..3 {
             other.trim(Offset(1)).unwrap();
         }
+
         let doubted = match refused {
             1 | 3 => 1,
             _ => lost,
@@ -280,6 +298,7 @@ fn checkpoints_that_the_disk_refuses_for_a_moment_are_used_when_it_gives_them() 
             doubted,
             "{refused} refused reads: unused checkpoints must not be unlinked"
         );
+
         drop((other, engine));
         disk.crash(Crash::LoseUnsynced);
         for (log, start) in [(LOG, start), (UNTOUCHED, Offset(1)), (PURGED, Offset(6))] {
@@ -298,12 +317,14 @@ fn bad_checkpoints_go_to_quarantine_also_if_the_first_new_one_fails() {
     disk.inject(Fault::next(Operation::Create, Failure::Io).on_path("checkpoints"));
     let engine = embedded_engine(&disk);
     assert_eq!((starts(&disk).len(), quarantined(&disk)), (2, 0));
+
     // If moving them to quarantine fails, they are not unlinked either.
     let full = Fault::next(Operation::Rename, Failure::Io).on_path("quarantine");
     let bad = starts(&disk);
     let (log, _) = engine.open_log(UNTOUCHED, CONFIG).unwrap();
     disk.inject(Fault { lasting: Lasting::Always, ..full });
     log.trim(Offset(1)).unwrap();
+
     let moved = |disk: &SimDisk| bad.iter().filter(|path| !disk.files().contains(path)).count();
     assert_eq!(moved(&disk), quarantined(&disk), "none was unlinked");
     disk.clear_faults();
@@ -321,10 +342,12 @@ fn nothing_is_recorded_while_a_log_cannot_be_listed() {
         disk.inject(Fault { lasting: Lasting::Always, ..fault });
     };
     unlisted();
+
     let bad = starts(&disk);
     let engine = embedded_engine(&disk);
     assert_eq!(starts(&disk), bad);
     assert!(engine.open_log(LOG, CONFIG).is_err());
+
     let (other, _) = engine.open_log(UNTOUCHED, CONFIG).unwrap();
     assert!(other.trim(Offset(3)).is_err(), "it would record all logs except one");
     assert_eq!((other.reader().start(), starts(&disk)), (Offset(0), bad));
@@ -336,6 +359,7 @@ fn nothing_is_recorded_while_a_log_cannot_be_listed() {
     unlisted();
     let engine = embedded_engine(&disk);
     disk.clear_faults();
+
     let (log, recovery) = engine.open_log(LOG, CONFIG).unwrap();
     assert_eq!((log.reader().start(), recovery.damage), (Offset(4), vec![]));
     engine.open_log(UNTOUCHED, CONFIG).unwrap().0.trim(Offset(0)).unwrap();

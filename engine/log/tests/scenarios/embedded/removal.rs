@@ -34,6 +34,7 @@ fn is_there(disk: &SimDisk) -> bool {
         assert_eq!((found, left(disk)), ((Offset(0), Offset(0)), 0));
         return false;
     }
+
     assert_eq!(read_all(&reader, Offset(1)).unwrap().len(), 7);
     true
 }
@@ -56,11 +57,13 @@ fn so_does_one_of_logs_that_lie_on_another_disk() {
 }
 
 fn cut_short_anywhere(clean: &SimDisk) {
-    let (mut points, mut whole) = (0, 0);
+    let mut points = 0;
+    let mut whole = 0;
     loop {
         let stopped = clean.fork();
         let engine = embedded_engine(&stopped);
         stopped.stop_at(stopped.changes() + points);
+
         let done = engine.remove_log(LOG).is_ok();
         drop(engine);
         let cuts = (1..10).map(|seed| Crash::PowerCut { seed: 100 * points + seed });
@@ -73,6 +76,7 @@ fn cut_short_anywhere(clean: &SimDisk) {
             disk.crash(Crash::LoseUnsynced);
             assert_eq!(is_there(&disk), there, "point {points}, {crash:?}: the second opening differs");
         }
+
         if done {
             break;
         }
@@ -107,6 +111,7 @@ fn a_removal_that_fails_can_be_made_again() {
             let disk = trimmed();
             let engine = embedded_engine(&disk);
             disk.inject(Fault { after, ..Fault::next(operation, Failure::Io) });
+
             let failed = engine.remove_log(LOG);
             disk.clear_faults();
             let context = format!("{operation:?} after {after}: {failed:?}");

@@ -52,6 +52,7 @@ pub(crate) fn run(disk: &SimDisk, harm: Harm, start_may_fall: bool, lasting: Las
         writer: None,
         promise: Promise::new(log),
     };
+
     let now = Now { harm, disk_is_bad: true, start_may_fall, end_may_be_low: false };
     let groups = vec![group(1, VICTIM), group(2, NEIGHBOUR)];
     let mut run = Run { disk, engine: None, groups, number: 0, now, ran: Ran::default() };
@@ -73,6 +74,7 @@ impl Run<'_> {
             self.disk.clear_faults();
             drop(Engine::format(&self.disk.storage(), data(), new_identity()));
         }
+
         self.phase("first start");
         self.start();
         self.phase("append, roll and checkpoint");
@@ -84,6 +86,7 @@ impl Run<'_> {
                 }
             }
         }
+
         self.read_all();
         self.phase("trim");
         self.propose(0, Entry::Trim(17));
@@ -98,6 +101,7 @@ impl Run<'_> {
         self.checkpoint(0);
         self.transfer();
         self.phase("full disk");
+
         // Too little for the appends, but enough for a checkpoint of the other log.
         self.disk.set_free_bytes(8 << 10);
         (0..20).for_each(|_| self.append(0));
@@ -138,6 +142,7 @@ impl Run<'_> {
         let group = &mut self.groups[at];
         let log = group.promise.log;
         group.writer = None;
+
         let loaded = match engine.load_checkpoint(group.id) {
             Ok(loaded) => loaded,
             Err(error) => return self.tell(log, Outcome::NotOpen, &error),
@@ -149,6 +154,7 @@ impl Run<'_> {
             Ok((writer, _)) => group.writer = Some(writer),
             Err(error) => return self.tell(log, Outcome::NotOpen, &error),
         }
+
         self.apply(at);
         self.check(at);
     }
@@ -183,6 +189,7 @@ impl Run<'_> {
                         leader_epoch: LeaderEpoch(1),
                         chain: None,
                     };
+
                     let base = writer.state().end;
                     group.promise.sends(base, number);
                     match writer.append(&batch(number), stamp) {
@@ -204,6 +211,7 @@ impl Run<'_> {
                     outcome.map(|()| group.promise.keeps_start(to)).err().map(|error| error.to_string())
                 }
             };
+
             if let Some(error) = failed {
                 group.writer = None;
                 self.tell(log, Outcome::Fenced, &error);
@@ -220,6 +228,7 @@ impl Run<'_> {
         if group.applied < group.entries.len() {
             return;
         }
+
         let log = group.promise.log;
         match group.promise.check(&reader, self.disk, self.now) {
             Ok(told) => {
@@ -257,6 +266,7 @@ impl Run<'_> {
             }],
             state: bytes::Bytes::new(),
         };
+
         let pin = engine.pin_checkpoint(&checkpoint);
         if let Err(error) = writer.sync_target().run() {
             drop(pin);
@@ -278,6 +288,7 @@ impl Run<'_> {
         if loaded.verdict != CheckpointVerdict::Newest {
             return;
         }
+
         self.groups[0].writer = None;
         let adopted = self.copied(&engine, &loaded.newest).and_then(|files| {
             files.iter().try_for_each(|file| {
@@ -290,6 +301,7 @@ impl Run<'_> {
                 engine.adopt_segment(VICTIM, file.base, &path).map_err(|error| error.to_string())
             })
         });
+
         if let Err(error) = adopted {
             self.tell(VICTIM, Outcome::Refused, &error);
         }
@@ -326,7 +338,8 @@ impl Run<'_> {
                 self.append(group);
                 self.checkpoint(group);
                 self.check(group);
-                let (done, all) = (self.groups[group].applied, self.groups[group].entries.len());
+                let done = self.groups[group].applied;
+                let all = self.groups[group].entries.len();
                 if done < all {
                     self.ran.violations.push(format!("group {group} applied {done} of {all}"));
                 }

@@ -89,11 +89,13 @@ impl<'a> Run<'a> {
                 self.violations.push(format!("formatting again: {error}"));
             }
         }
+
         self.phase("first start");
         self.start();
         for log in [VICTIM, NEIGHBOUR, FIRST_GENERATION] {
             self.logs.push(Log { promise: Promise::new(log), handle: None, read_only: false });
         }
+
         self.open_all();
         self.phase("append, roll and sync");
         for round in 0..4 {
@@ -105,6 +107,7 @@ impl<'a> Run<'a> {
             self.append(round % 3);
             self.sync(round % 3);
         }
+
         self.idle(0);
         self.phase("read");
         self.read_all();
@@ -119,6 +122,7 @@ impl<'a> Run<'a> {
         for log in 0..self.logs.len() {
             self.idle(log);
         }
+
         self.phase("stop and start");
         self.leave_a_torn_tail();
         self.restart();
@@ -204,7 +208,8 @@ impl<'a> Run<'a> {
     fn read_by_time(&mut self) {
         let Some(handle) = &self.logs[0].handle else { return };
         let reader = handle.reader();
-        let (at, chain) = (reader.offset_at_time(TimestampMs(9_000)), reader.chain_at(reader.end()));
+        let at = reader.offset_at_time(TimestampMs(9_000));
+        let chain = reader.chain_at(reader.end());
         if at.is_err() || chain.is_err() {
             self.tell(VICTIM, Outcome::ReadFailed);
         }
@@ -220,9 +225,11 @@ impl<'a> Run<'a> {
                 return self.tell(id, Outcome::Refused);
             }
         }
+
         if !self.now.disk_is_bad {
             self.violations.push(format!("{id}: {error}"));
         }
+
         self.tell(id, Outcome::Fenced);
         if let Some(handle) = self.logs[log].handle.take() {
             let again = handle.append(&batch(self.number), NOW);
@@ -230,6 +237,7 @@ impl<'a> Run<'a> {
                 self.violations.push(format!("{id}: after `{error}` an append says {again:?}"));
             }
         }
+
         self.logs[log].promise.reopens();
         self.open(log);
     }
@@ -238,6 +246,7 @@ impl<'a> Run<'a> {
         let Some(handle) = self.logs[log].handle.clone() else { return false };
         let number = self.number;
         self.number += 1;
+
         let base = handle.reader().seeing(Visible::Appended).end();
         self.logs[log].promise.sends(base, number);
         match handle.append(&batch(number), NOW) {
@@ -299,10 +308,12 @@ impl<'a> Run<'a> {
         let Some(mut gone) = self.logs.pop() else { return };
         let reader = gone.handle.as_ref().map(BatchLog::reader);
         gone.handle = None;
+
         let is_removed = engine.remove_log(FIRST_GENERATION).is_ok();
         if !is_removed {
             self.tell(FIRST_GENERATION, Outcome::Refused);
         }
+
         self.first_generation = Some(Gone { promise: gone.promise, is_removed });
         if let Some(Ok(read)) = reader.map(|reader| reader.read(Offset::ZERO, 1_000))
             && !read.batches.is_empty()
@@ -311,6 +322,7 @@ impl<'a> Run<'a> {
             // old records.
             self.tell(FIRST_GENERATION, Outcome::Refused);
         }
+
         self.logs.push(Log { promise: Promise::new(SECOND_GENERATION), handle: None, read_only: false });
         self.open(2);
         self.append_durable(2);
@@ -328,6 +340,7 @@ impl<'a> Run<'a> {
             Ok((log, _)) => gone.promise.check(&log.reader(), self.disk, self.now).map(drop),
             Err(error) => Err(error.to_string()),
         };
+
         let removed = engine.remove_log(FIRST_GENERATION).map_err(|error| error.to_string());
         gone.is_removed = true;
         let left = self.disk.files().into_iter().find(|path| {
@@ -344,11 +357,13 @@ impl<'a> Run<'a> {
         let Some(handle) = self.logs[0].handle.take() else { return };
         let half = Fault { written: Written::Half, ..Fault::next(Operation::Write, Failure::Io) };
         self.disk.inject(half.on_path(&log_dir(VICTIM).to_string_lossy()));
+
         let base = handle.reader().seeing(Visible::Appended).end();
         self.logs[0].promise.sends(base, self.number);
         if handle.append(&batch(self.number), NOW).is_ok() {
             self.logs[0].promise.wrote(base, self.number);
         }
+
         self.number += 1;
         let stray = log_dir(VICTIM).join("stray.txt");
         drop(self.disk.storage().open(&stray, OpenMode::CreateNew));
@@ -374,10 +389,12 @@ impl<'a> Run<'a> {
                 break;
             }
         }
+
         // Without a fault, appends must end with a full disk, because they may not use the reserve.
         if !told_before {
             self.told.remove(&Outcome::DiskFull);
         }
+
         self.read_all();
         self.trim(1, 4);
         self.disk.set_free_bytes(1 << 30);
@@ -395,11 +412,13 @@ impl<'a> Run<'a> {
             for log in &mut self.logs {
                 log.handle = None;
             }
+
             self.engine = None;
             // After a permanent fault, the disk is also repaired while the process continues.
             if crash != Crash::ProcessOnly || lasting == Lasting::Once {
                 self.disk.crash(crash);
             }
+
             self.restart();
             self.check_first_generation();
             for log in 0..self.logs.len() {

@@ -55,11 +55,14 @@ fn strike(
 /// Makes one in `one_in` of the runs that inject a fault into a call. The calls of one site may have different results, so the
 /// table shows those of the first, the second and the last call.
 fn enumerate(workload: Workload, targets: &[Target], one_in: usize) -> (Table, Vec<String>, usize) {
-    let (mut table, mut violations, mut runs) = (Table::new(), Vec::new(), 0);
+    let mut table = Table::new();
+    let mut violations = Vec::new();
+    let mut runs = 0;
     let mut by_site: BTreeMap<&Site, Vec<&Target>> = BTreeMap::new();
     for target in targets {
         by_site.entry(&target.site).or_default().push(target);
     }
+
     let calls = by_site.values().flat_map(|calls| {
         let of = calls.len();
         calls.iter().enumerate().map(move |(place, target)| (target, place < 2 || place + 1 == of))
@@ -70,16 +73,19 @@ fn enumerate(workload: Workload, targets: &[Target], one_in: usize) -> (Table, V
                 if lasting == Lasting::Always && kind.harm() == Harm::Destroys {
                     continue;
                 }
+
                 runs += 1;
                 if runs % one_in != 0 {
                     continue;
                 }
+
                 let place = format!(
                     "{kind} {lasting:?} at {:?} #{} {}",
                     target.site,
                     target.nth,
                     target.call.path.display()
                 );
+
                 match catch_unwind(AssertUnwindSafe(|| strike(workload, target, *kind, lasting))) {
                     Ok(Ok(mut told)) if is_shown => {
                         table.entry((target.site.clone(), *kind)).or_default().append(&mut told);
@@ -117,11 +123,13 @@ fn holds_at_every_call(name: &str, workload: Workload) {
     let (table, violations, runs) = enumerate(workload, &recorded(workload), one_in);
     println!("{name}: {runs} runs, {} sites and faults", table.len());
     assert!(violations.is_empty(), "{}", violations.join("\n"));
+
     let shown = rendered(&table);
     assert!(
         one_in > 1 || documented(name) == shown,
         "docs/testing/faults.md differs from the results; put this between its markers:\n\n{shown}"
     );
+
     let missing = missing_from(documented(name), &table);
     assert!(
         missing.is_empty(),

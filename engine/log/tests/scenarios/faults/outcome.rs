@@ -55,10 +55,12 @@ pub(crate) fn rendered(table: &Table) -> String {
     for ((site, kind), outcomes) in table {
         by_fault.entry((site.role, site.operation, *kind)).or_default().extend(outcomes);
     }
+
     let mut rows: BTreeMap<(Role, Operation, String), Vec<String>> = BTreeMap::new();
     for ((role, operation, kind), outcomes) in by_fault {
         rows.entry((role, operation, shown(&outcomes))).or_default().push(kind.to_string());
     }
+
     let mut lines =
         vec!["| file | call | fault | result for callers |".to_owned(), "|---|---|---|---|".to_owned()];
     for ((role, operation, outcome), kinds) in rows {

@@ -110,6 +110,7 @@ impl Promise {
         if start < self.start_kept && !now.start_may_fall {
             return Err(format!("{}: the start fell from {} to {start}", self.log, self.start_kept));
         }
+
         let mut read = BTreeMap::new();
         let mut missing: Vec<Range<Offset>> = Vec::new();
         let mut at = reader.start();
@@ -140,6 +141,7 @@ impl Promise {
                 Err(error) => return Err(format!("reading at {at}: {error}")),
             }
         }
+
         for (base, number) in self.kept.range(start..) {
             let is_missing = missing.iter().any(|range| range.contains(&Offset(*base)));
             match read.get(base) {
@@ -158,6 +160,7 @@ impl Promise {
                 None => {}
             }
         }
+
         if !now.disk_is_bad {
             self.kept.clear();
         }

@@ -201,6 +201,7 @@ pub(crate) fn targets(calls: &[Call], phases: &[(&'static str, usize)]) -> Vec<T
         let site = Site { role: Role::of(&call.path), operation: call.operation, phase };
         found.push(Target { site, call: call.clone(), nth });
     }
+
     found.retain(|target| !target.call.path.to_string_lossy().ends_with("stray.txt"));
     found
 }

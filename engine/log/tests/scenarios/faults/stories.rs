@@ -30,7 +30,9 @@ fn append(log: &BatchLog, numbers: std::ops::Range<u64>) {
 /// Number of readable records, and the ranges that cannot be read.
 fn readable(log: &BatchLog) -> (u64, Vec<(u64, u64)>) {
     let reader = log.reader();
-    let (mut at, mut count, mut lost) = (reader.start(), 0, Vec::new());
+    let mut at = reader.start();
+    let mut count = 0;
+    let mut lost = Vec::new();
     while at < reader.end() {
         match reader.read(at, 2_000) {
             Ok(read) => {
@@ -74,6 +76,7 @@ fn the_start_of_a_log_that_was_opened_again_behind_a_sealed_segment_is_kept() {
     log.trim(Offset(2)).unwrap();
     disk.inject(Fault::next(Operation::Create, Failure::Io).on_path(".seg"));
     assert!((6..40).any(|number| log.append_durable(&batch(number), NOW).is_err()));
+
     drop(log);
     let log = shared(&disk);
     log.trim(Offset(7)).unwrap();
@@ -91,6 +94,7 @@ fn a_directory_sync_that_fails_on_a_full_disk_fences() {
     for number in 0..3 {
         log.append(&batch(number), NOW).unwrap();
     }
+
     disk.inject(Fault::next(Operation::SyncDir, Failure::NoSpace).on_path("logs"));
     let refused = (3..40).find_map(|number| log.append(&batch(number), NOW).err());
     assert!(matches!(refused, Some(EmbeddedError::Append(AppendError::Io { .. }))), "{refused:?}");
@@ -105,12 +109,14 @@ fn a_zeroed_sector_costs_only_the_batches_in_it() {
     let disk = formatted();
     let log = shared(&disk);
     append(&log, 0..40);
+
     let whole = readable(&log).0;
     drop(log);
     let file = disk.storage().open(&segment_path(VICTIM, 0), OpenMode::ReadWrite).unwrap();
     file.write_at(Position(512), &[&[0; 512]]).unwrap();
     file.sync().unwrap();
     drop(file);
+
     let (count, lost) = readable(&shared(&disk));
     let gone: u64 = lost.iter().map(|(from, to)| to - from).sum();
     assert_eq!(count + gone, whole);
@@ -125,11 +131,13 @@ fn a_range_that_was_unreadable_once_is_read_again_later() {
     let log = shared(&disk);
     append(&log, 0..40);
     log.idle().unwrap();
+
     let whole = readable(&log).0;
     drop(log);
     disk.inject(
         Fault::next(Operation::Open, Failure::Io).on_path(&segment_path(VICTIM, 0).to_string_lossy()),
     );
+
     let log = shared(&disk);
     log.trim(Offset(1)).unwrap();
     drop(log);
@@ -158,13 +166,16 @@ fn a_lost_group_is_reported_if_a_later_frame_proves_it_was_durable() {
     let disk = formatted();
     let log = shared(&disk);
     append(&log, 0..2);
+
     let from = log.reader().end().get();
     disk.inject(Fault::next(Operation::Write, Failure::Lost).on_path(".seg"));
     append(&log, 2..3);
+
     let to = log.reader().end().get();
     // Otherwise the next write to the same page would also write the lost group.
     disk.drop_caches();
     append(&log, 3..4);
+
     let whole = log.reader().end().get();
     drop(log);
     disk.crash(Crash::LoseUnsynced);
@@ -180,14 +191,17 @@ fn the_loss_of_the_last_group_is_reported_only_with_a_marker() {
         let disk = formatted();
         let log = shared(&disk);
         append(&log, 0..2);
+
         let end = log.reader().end().get();
         disk.inject(Fault::next(Operation::Write, Failure::Lost).on_path(".seg"));
         append(&log, 2..3);
+
         let lost = (end, log.reader().end().get());
         disk.drop_caches();
         if marked {
             log.idle().unwrap();
         }
+
         drop(log);
         disk.crash(Crash::LoseUnsynced);
         let found = readable(&shared(&disk));
@@ -204,6 +218,7 @@ fn a_header_or_a_footer_written_over_costs_nothing() {
         let log = shared(&disk);
         append(&log, 0..40);
         log.idle().unwrap();
+
         let whole = readable(&log).0;
         drop(log);
         let path = segment_path(VICTIM, 0);
@@ -263,6 +278,7 @@ fn a_checkpoint_that_failed_behind_its_rename_keeps_what_it_names() {
             engine.write_checkpoint(&checkpoint(&writer, index)).unwrap();
         }
     }
+
     writer.sync_target().run().unwrap();
     let failing = checkpoint(&writer, 30);
     let pin = engine.pin_checkpoint(&failing);
@@ -270,10 +286,12 @@ fn a_checkpoint_that_failed_behind_its_rename_keeps_what_it_names() {
     fault.after = 0;
     disk.inject(fault);
     assert!(engine.write_checkpoint(&failing).is_err());
+
     drop(pin);
     writer.set_log_start(writer.state().end).unwrap();
     drop((writer, engine));
     disk.crash(Crash::ProcessOnly);
+
     let engine = try_engine(&disk).unwrap();
     let newest = engine.load_checkpoint(GroupId(1)).unwrap().unwrap().newest;
     assert_eq!(newest.applied.index, RaftIndex(30), "it has its final name");
@@ -344,6 +362,7 @@ fn a_full_disk_can_be_checkpointed_and_left_again() {
     engine.write_checkpoint(&checkpoint(&writer, 30)).unwrap();
     assert!(engine.disk_space().refuses_writes && !engine.disk_space().reserve_held);
     assert!(!writer.reader().read(Offset::ZERO, 10_000).unwrap().batches.is_empty());
+
     writer.set_log_start(Offset(20)).unwrap();
     disk.set_free_bytes(1 << 30);
     assert!(engine.disk_space().reserve_held && !engine.disk_space().refuses_writes);
@@ -365,6 +384,7 @@ fn a_temporarily_unreadable_last_segment_is_kept() {
     log.trim(Offset(1)).unwrap();
     append(&log, 14..15);
     log.idle().unwrap();
+
     let whole = readable(&log);
     drop(log);
     let last = disk.files().into_iter().rfind(|path| path.starts_with(log_dir(VICTIM))).unwrap();
@@ -372,6 +392,7 @@ fn a_temporarily_unreadable_last_segment_is_kept() {
         let disk = disk.fork();
         let fault = Fault::next(Operation::Read, Failure::Io).on_path(&last.to_string_lossy());
         disk.inject(Fault { after, lasting: Lasting::Always, ..fault });
+
         let log = shared(&disk);
         assert!(log.reader().end().get() <= whole.0 + 1);
         drop(log);

@@ -30,6 +30,7 @@ fn a_segment_under_a_foreign_header_keeps_its_frames() {
     let own = SegmentHeader::decode(&healthy).unwrap();
     let foreign = SegmentHeader { log: LogId { partition: Partition(4), ..LOG }, ..own };
     replace(&disk, &segment_path(0), &[&foreign.encode(), &healthy[80..]].concat());
+
     let damage = verify(&disk).damage;
     assert!(matches!(damage[..], [Finding { why: Why::Overwritten { .. }, .. }]), "{damage:#?}");
     let done = mend(&disk, data(), None);
@@ -75,11 +76,13 @@ fn an_intact_frame_behind_a_stale_one_is_not_damaged() {
     let path = segment_path(bases(&disk)[1]);
     let all = frames(&disk, &path);
     assert_eq!(frames(&disk, &segment_path(0))[..4], all[..4], "both segments have the same layout");
+
     let stale = index(all[2].start)..index(all[2].end);
     let mut bytes = read_file(&disk, &path);
     bytes[stale.clone()].copy_from_slice(&read_file(&disk, &segment_path(0))[stale]);
     bytes[index(all[1].start) + 70] ^= 1;
     replace(&disk, &path, &bytes);
+
     let damage: Vec<_> =
         verify(&disk).damage.into_iter().map(|one| (one.bytes.start, one.bytes.end)).collect();
     assert_eq!(damage, [(all[1].start, all[2].end)]);
@@ -94,9 +97,11 @@ fn durable_bytes_stay_in_the_last_segment_of_an_embedded_log() {
     log.trim(Offset(1)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
+
     let path = segment_path(0);
     let lost = frames(&disk, &path).last().unwrap().clone();
     disk.flip_bit(&path, Position(lost.start + 70), 2).unwrap();
+
     let before = read_file(&disk, &path);
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, [Offset(7)..Offset(8)]);

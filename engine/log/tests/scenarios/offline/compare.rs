@@ -21,6 +21,7 @@ fn write(differs_at: u64, count: u64) -> SimDisk {
         let number = if index == differs_at { index + 5_000 } else { index };
         writer.append(&batch(number, 2, 300), stamp).unwrap();
     }
+
     drop((writer, engine));
     disk
 }
@@ -37,6 +38,7 @@ fn a_log_of_one_batch_is_not_empty() {
         offline::compare(storage.as_ref(), &one.logs[0], &two.logs[0]).unwrap()
     };
     let same = compared(&disk);
+
     assert_eq!(same.ranges, [Offset(0)..Offset(2), Offset(0)..Offset(2)]);
     assert_eq!((same.equal_to, same.difference), (Some(Offset(2)), None));
     for (path, bytes) in log_files(&write(1, 1)) {
@@ -58,11 +60,13 @@ fn the_first_difference_of_two_copies_is_found_in_logarithmic_reads() {
         for (path, bytes) in log_files(&disk) {
             replace(&healthy, &other().join(path.strip_prefix(data()).unwrap()), &bytes.0);
         }
+
         let one = offline::find(storage.as_ref(), data()).unwrap();
         let two = offline::find(storage.as_ref(), other()).unwrap();
         let found = offline::compare(storage.as_ref(), &one.logs[0], &two.logs[0]).unwrap();
         let records = 2 * count;
         assert_eq!(found.ranges.clone().map(|range| range.end), [Offset(records), Offset(records)]);
+
         if differs_at == 0 {
             assert_eq!((found.equal_to, &found.difference), (Some(Offset(records)), &None));
         } else {
@@ -71,6 +75,7 @@ fn the_first_difference_of_two_copies_is_found_in_logarithmic_reads() {
             assert_eq!((a.records.clone(), b.records), (Offset(first)..Offset(first + 2), a.records));
             assert_eq!(found.equal_to, (differs_at > 1).then_some(Offset(first)));
         }
+
         let log = u64::from(records.ilog2());
         assert!(found.reads <= 6 * log, "{} reads for {records} records", found.reads);
     }
@@ -84,6 +89,7 @@ fn damage_is_no_difference_and_a_shorter_copy_is_equal_as_far_as_it_goes() {
     disk.storage()
         .remove(&other().join("logs/7/3").join(segment_path(*bases.last().unwrap()).file_name().unwrap()))
         .unwrap();
+
     let storage = disk.storage();
     let one = offline::find(storage.as_ref(), data()).unwrap();
     let two = offline::find(storage.as_ref(), other()).unwrap();
@@ -98,10 +104,12 @@ fn a_dump_goes_past_damage_and_says_so() {
     let path = segment_path(0);
     let frame = frames(&disk, &path)[3].clone();
     disk.flip_bit(&path, Position(frame.start + 70), 2).unwrap();
+
     let storage = disk.storage();
     let target = offline::find(storage.as_ref(), data()).unwrap();
     let dumped = |wanted: Range<Offset>| {
-        let (mut batches, mut damage) = (Vec::new(), Vec::new());
+        let mut batches = Vec::new();
+        let mut damage = Vec::new();
         offline::dump(storage.as_ref(), &target.logs[0], &wanted, &mut |_| {}, &mut |dumped| {
             match dumped {
                 Dumped::Batch { bytes, .. } => {
@@ -115,6 +123,7 @@ fn a_dump_goes_past_damage_and_says_so() {
         .unwrap();
         (batches, damage)
     };
+
     let (batches, damage) = dumped(Offset(0)..Offset(u64::MAX));
     let expected: Vec<u64> = (0..50).map(|at| 2 * at).filter(|base| *base != 6).collect();
     assert_eq!(batches, expected);

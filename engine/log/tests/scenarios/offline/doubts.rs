@@ -88,6 +88,7 @@ fn without_a_checkpoint_no_tail_is_cut_that_has_intact_frames_in_it() {
         lasting: tidelog_engine::storage::sim_disk::Lasting::Always,
         ..Fault::next(Operation::List, Failure::Io).on_path("checkpoints")
     });
+
     let damage = verify(&disk, data());
     assert!(damage.iter().any(|one| matches!(one.why, Why::Unreadable { .. })), "{damage:#?}");
     assert_left_alone(&disk, data());
@@ -107,21 +108,25 @@ fn a_torn_tail_is_filled_from_the_copy_before_it_is_cut() {
         let (disk, engine, writer) = replica_with(1, 1..=56);
         drop((writer, engine));
         copy_tree(&disk);
+
         let path = bare(&disk).join(last(&disk).file_name().unwrap());
         let healthy = read_file(&disk, &path);
         let all = frames(&disk, &path);
         disk.flip_bit(&path, Position(all[all.len() - 3].start + at), 2).unwrap();
+
         let left = assert_left_alone(&disk, Path::new("/bare"));
         assert!(matches!(left[..], [Finding { why: Why::FramesBehind { .. }, .. }]), "{left:#?}");
         let done = mend(&disk, Path::new("/bare"), Some(&other().join("logs/7/3")));
         assert!(done.left.is_empty(), "{done:#?}");
         assert!(read_file(&disk, &path) == healthy, "{done:#?}");
     }
+
     let disk = embedded();
     let path = last(&disk);
     let healthy = read_file(&disk, &path);
     let bad = frames(&disk, &path).last().unwrap().clone();
     disk.flip_bit(&path, Position(bad.start + 70), 2).unwrap();
+
     let done = mend(&disk, data(), Some(other()));
     assert!(done.left.is_empty(), "{done:#?}");
     assert!(read_file(&disk, &path) == healthy, "{done:#?}");
@@ -148,6 +153,7 @@ fn a_tail_that_a_raft_log_has_is_cut_and_its_offsets_are_told() {
     make_checkpoint(&engine, 3, &writer);
     append(&mut writer, 4..=7);
     drop((writer, engine));
+
     let path = segment_path(0);
     disk.flip_bit(&path, Position(frames(&disk, &path)[4].start + 70), 1).unwrap();
     let done = mend(&disk, data(), None);
@@ -200,13 +206,16 @@ fn a_last_frame_that_may_be_written_ahead_is_filled_or_left_but_not_cut() {
 /// another leader.
 #[test]
 fn a_last_frame_is_not_filled_from_a_copy_with_another_entry_there() {
-    let (disk, path) = (written_ahead(6), segment_path(0));
+    let disk = written_ahead(6);
+    let path = segment_path(0);
     let (replaced, engine, mut writer) = replica_with(1, 1..=2);
     append(&mut writer, 3..=5);
     append(&mut writer, 7..=7);
     writer.sync_target().run().unwrap();
     drop((writer, engine));
-    let (ours, theirs) = (read_file(&disk, &path), read_file(&replaced, &path));
+
+    let ours = read_file(&disk, &path);
+    let theirs = read_file(&replaced, &path);
     let start = frames(&disk, &path)[5].start;
     let shared = bytes_of(&(0..start));
     assert!(ours[shared.clone()] == theirs[shared] && ours != theirs);
@@ -223,7 +232,8 @@ fn a_last_frame_is_not_filled_from_a_copy_with_another_entry_there() {
 /// verification took damage to frames that were written ahead for a torn tail, if their segment was full.
 #[test]
 fn damage_after_the_checkpoint_is_not_judged_in_a_sealed_segment_either() {
-    let (disk, path) = (written_ahead(56), segment_path(0));
+    let disk = written_ahead(56);
+    let path = segment_path(0);
     let healthy = read_file(&disk, &path);
     disk.flip_bit(&path, Position(frames(&disk, &path)[3].start + 100), 1).unwrap();
 
@@ -239,13 +249,15 @@ fn damage_after_the_checkpoint_is_not_judged_in_a_sealed_segment_either() {
 /// that filled an earlier segment said nothing about this one.
 #[test]
 fn a_segment_whose_beginning_is_zeroed_may_have_been_acknowledged() {
-    let (disk, first) = (written_ahead(56), segment_path(0));
+    let disk = written_ahead(56);
+    let first = segment_path(0);
     let path = last(&disk);
     let second = frames(&disk, &path)[1].clone();
     let mut bytes = read_file(&disk, &path);
     bytes.truncate(bytes_of(&second).end);
     bytes[bytes_of(&(0..second.start + 60))].fill(0);
     replace(&disk, &path, &bytes);
+
     let left = assert_left_alone(&disk, data());
     assert!(matches!(left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{left:#?}");
 
@@ -257,12 +269,15 @@ fn a_segment_whose_beginning_is_zeroed_may_have_been_acknowledged() {
 /// Regression: the frames behind a damaged one of the copy were not used, and the report named the intact offsets.
 #[test]
 fn a_copy_with_earlier_damage_after_its_checkpoint_still_fills_a_hole() {
-    let (disk, path) = (written_ahead(6), segment_path(0));
-    let (healthy, all) = (read_file(&disk, &path), frames(&disk, &path));
+    let disk = written_ahead(6);
+    let path = segment_path(0);
+    let healthy = read_file(&disk, &path);
+    let all = frames(&disk, &path);
     let copy = other().join(path.strip_prefix(data()).unwrap());
     disk.flip_bit(&copy, Position(all[3].start + 100), 1).unwrap();
     disk.flip_bit(&path, Position(all[4].start + 100), 1).unwrap();
     assert_eq!(assert_left_alone(&disk, data())[0].offsets, Some(Offset(8)..Offset(10)));
+
     let done = mend(&disk, data(), Some(other()));
     assert!(done.left.is_empty() && read_file(&disk, &path) == healthy, "{done:#?}");
 }
@@ -276,13 +291,16 @@ fn the_owner_of_a_bare_copy_is_not_decided_by_its_first_file() {
     let engine = engine(&disk);
     let (mut writer, _) = engine.open_log(LogId { partition: Partition(4), ..LOG }, CONFIG, None).unwrap();
     append(&mut writer, 1..=50);
+
     let name = segment_path(0).file_name().unwrap().to_owned();
     let foreign = read_file(&disk, &data().join("logs/7/4").join(&name));
     drop((writer, engine));
+
     let healthy = read_file(&disk, &bare.join(&name));
     replace(&disk, &bare.join(&name), &foreign);
     let damage = verify(&disk, &bare);
     assert!(matches!(&damage[..], [one] if one.path == bare.join(&name)), "{damage:#?}");
+
     let left = assert_left_alone(&disk, &bare);
     assert!(matches!(left[..], [Finding { why: Why::OtherSegment { .. }, .. }]), "{left:#?}");
     let done = mend(&disk, &bare, Some(&other().join("logs/7/3")));
@@ -304,6 +322,7 @@ fn segments_of_another_cluster_than_the_identity_are_left() {
     for path in strange.files().into_iter().filter(|path| path.starts_with(data().join("identity"))) {
         replace(&disk, &path, &read_file(&strange, &path));
     }
+
     let left = assert_left_alone(&disk, data());
     assert!(left.iter().all(|one| matches!(one.why, Why::OtherSegment { .. })), "{left:#?}");
 }
@@ -317,6 +336,7 @@ fn what_a_newer_release_wrote_is_not_touched() {
         let sum = crc32c::crc32c(&bytes[from..end]);
         bytes[end..].copy_from_slice(&sum.to_le_bytes());
     };
+
     let disk = stopped();
     let path = segment_path(0);
     let mut bytes = read_file(&disk, &path);
@@ -324,6 +344,7 @@ fn what_a_newer_release_wrote_is_not_touched() {
     let frames_end = usize::try_from(frames(&disk, &path).last().unwrap().end).unwrap();
     newer(&mut bytes, frames_end, footer + 8);
     replace(&disk, &path, &bytes);
+
     // Other damage exists that could be repaired.
     disk.flip_bit(&segment_path(bases(&disk)[1]), Position(33), 2).unwrap();
     let left = assert_left_alone(&disk, data());
@@ -335,6 +356,7 @@ fn what_a_newer_release_wrote_is_not_touched() {
     newer(&mut bytes, 0, 8);
     replace(&disk, &newest, &bytes);
     disk.flip_bit(&segment_path(0), Position(33), 2).unwrap();
+
     let left = assert_left_alone(&disk, data());
     assert!(left.iter().any(|one| one.why.is_newer()), "{left:#?}");
 }
@@ -347,6 +369,7 @@ fn a_refused_sector_costs_what_it_holds_and_can_be_filled() {
     let healthy = read_file(&disk, &path);
     let at = frames(&disk, &path)[3].start + 70;
     disk.spoil(&path, at..at + 1).unwrap();
+
     let damage = verify(&disk, data());
     assert!(damage.iter().any(|one| one.path == path), "{damage:#?}");
     let told = |one: &Finding| matches!(&one.why, Why::Unreadable { error } if error.contains("os error 5"));
@@ -368,6 +391,7 @@ fn a_bad_block_at_each_place_of_a_segment_is_repaired_from_a_copy() {
     make_checkpoint(&engine, 200, &writer);
     drop((writer, engine));
     copy_tree(&intact);
+
     let path = segment_path(0);
     let healthy = read_file(&intact, &path);
 
@@ -390,8 +414,11 @@ fn a_lone_segment_with_a_bad_header_is_dumped_with_its_damage() {
     file.write_at(Position(0), &[&read_file(&disk, &segment_path(0))]).unwrap();
     file.sync().unwrap();
     disk.flip_bit(&copy, Position(33), 2).unwrap();
+
     let target = offline::find(disk.storage().as_ref(), &copy).unwrap();
-    let (mut batches, mut damage, all) = (0, 0, Offset(0)..Offset(u64::MAX));
+    let mut batches = 0;
+    let mut damage = 0;
+    let all = Offset(0)..Offset(u64::MAX);
     offline::dump(disk.storage().as_ref(), &target.logs[0], &all, &mut |_| {}, &mut |dumped| {
         match dumped {
             Dumped::Batch { .. } => batches += 1,
@@ -425,6 +452,7 @@ fn a_segment_below_the_start_of_the_log_is_looked_at_and_told_apart() {
     trimmed.logs[0].state.start = Offset(60);
     engine.write_checkpoint(&trimmed).unwrap();
     drop((writer, engine));
+
     let path = segment_path(0);
     disk.flip_bit(&path, Position(frames(&disk, &path)[3].start + 70), 2).unwrap();
     for asked in [data(), &path] {
@@ -432,6 +460,7 @@ fn a_segment_below_the_start_of_the_log_is_looked_at_and_told_apart() {
         let verified = offline::verify(disk.storage().as_ref(), &target, &mut |_| {});
         assert!(verified.damage.is_empty() && verified.below_start.len() == 1, "{verified:#?}");
     }
+
     let target = offline::find(disk.storage().as_ref(), &path).unwrap();
     let verdict =
         offline::verify_log(disk.storage().as_ref(), &target.logs[0], offline::Detail::Runs, &mut |_| {});
@@ -449,6 +478,7 @@ fn a_lost_log_and_a_bad_identity_are_findings() {
         let damage = verify(&disk, &asked);
         assert!(matches!(damage[..], [Finding { why: Why::Missing, .. }]), "{damage:#?}");
     }
+
     let disk = stopped();
     let identity = disk.files().into_iter().find(|path| path.starts_with(data().join("identity"))).unwrap();
     disk.flip_bit(&identity, Position(10), 1).unwrap();
@@ -481,17 +511,21 @@ fn a_header_is_taken_from_the_copy_only_with_proof() {
         let (_, stamp) = crate::world::entry(index);
         writer.append(&batch(index + 1_000, 2, 100), stamp).unwrap();
     }
+
     drop((writer, engine));
     let base = bases(&disk)[2];
     let path = segment_path(base);
     assert!(bases(&alien).contains(&base));
+
     // The end of the previous segment cannot confirm it either.
     disk.storage().remove(&segment_path(bases(&disk)[1])).unwrap();
     disk.flip_bit(&path, Position(50), 2).unwrap();
     disk.flip_bit(&path, Position(150), 2).unwrap();
+
     let copy = other().join(path.strip_prefix(data()).unwrap());
     let healthy = read_file(&disk, &copy);
     replace(&disk, &copy, &read_file(&alien, &path));
+
     let done = planned(&disk, data(), Some(other()));
     assert!(!done.steps.iter().any(|step| matches!(step.action, Action::Header { .. })), "{done:#?}");
     replace(&disk, &copy, &healthy);
@@ -544,6 +578,7 @@ proptest! {
             inflict(&mut bytes, harm);
             replace(&disk, path, &bytes);
         }
+
         let before: Vec<Vec<u8>> = paths.iter().map(|path| read_file(&disk, path)).collect();
         let done = mend(&disk, &asked, None);
         for ((path, (frames, original)), before) in paths.iter().zip(&pristine).zip(before) {
@@ -555,6 +590,7 @@ proptest! {
                 prop_assert!(disk.files().iter().any(quarantined), "{path:?} is not in quarantine");
                 continue;
             }
+
             let after = read_file(&disk, path);
             for range in intact {
                 prop_assert_eq!(after.get(range.clone()), original.get(range.clone()), "{} {:?}: {:#?}", which, range, done);
@@ -573,13 +609,17 @@ fn what_only_a_checkpoint_says_is_named_where_there_is_none() {
         assert_eq!(verified.damage, []);
         verified.not_judged.into_iter().map(|one| (one.path, one.what)).collect::<Vec<_>>()
     };
+
     let disk = stopped();
     let copy = bare(&disk);
     assert_eq!(not_judged(&disk, data()), []);
+
     let lone = |base: u64| copy.join(segment_path(base).file_name().unwrap());
-    let (first, open) = (lone(bases(&disk)[0]), lone(*bases(&disk).last().unwrap()));
+    let first = lone(bases(&disk)[0]);
+    let open = lone(*bases(&disk).last().unwrap());
     assert_eq!(not_judged(&disk, &first), [], "the footer is sufficient to judge one file");
     assert_eq!(not_judged(&disk, &open), [(open.clone(), NotJudged::Tail)]);
+
     disk.storage().remove(&open).unwrap();
     assert_eq!(not_judged(&disk, &copy), [(copy.clone(), NotJudged::Ends)]);
     remove_all(&disk, &data().join("checkpoints"));
@@ -606,6 +646,7 @@ fn a_header_or_footer_that_the_disk_refuses_is_named_with_the_systems_error() {
     let disk = stopped();
     let path = segment_path(bases(&disk)[1]);
     let healthy = read_file(&disk, &path);
+
     disk.spoil(&path, 0..1).unwrap();
     let damage = told(&disk, &path);
     assert!(damage[0].contains("header cannot be read") && damage[0].contains("os error 5"), "{damage:#?}");
@@ -616,6 +657,7 @@ fn a_header_or_footer_that_the_disk_refuses_is_named_with_the_systems_error() {
     let disk = stopped();
     let len = u64::try_from(healthy.len()).unwrap();
     disk.spoil(&path, len - 1..len).unwrap();
+
     let damage = told(&disk, &path);
     assert!(!damage.is_empty() && damage.iter().all(|why| why.contains("os error 5")), "{damage:#?}");
     let done = mend(&disk, data(), Some(other()));

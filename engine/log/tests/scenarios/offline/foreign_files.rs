@@ -46,6 +46,7 @@ fn a_foreign_file_after_the_last_segment_does_not_end_it() {
         }
         log.sync().unwrap();
     }
+
     drop(engine);
     let path = segment_path(0);
     let mut bytes = read_file(&disk, &path);
@@ -58,6 +59,7 @@ fn a_foreign_file_after_the_last_segment_does_not_end_it() {
     let file = disk.storage().open(&segment_path(50), OpenMode::CreateNew).unwrap();
     file.write_at(Position::ZERO, &[&foreign]).unwrap();
     assert_eq!(dumped(&disk), alone);
+
     let done = mend(&disk, data(), None);
     assert!(!done.steps.is_empty(), "{done:#?}");
     assert_eq!(dumped(&disk), alone);

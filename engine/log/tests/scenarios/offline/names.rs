@@ -24,9 +24,11 @@ fn a_renamed_segment_gets_its_name_back() {
     {
         for at in [0, 1, bases(&stopped()).len() - 1] {
             let disk = stopped();
-            let (own, strange) = (segment_path(bases(&disk)[at]), renamed_to(&disk, &name));
+            let own = segment_path(bases(&disk)[at]);
+            let strange = renamed_to(&disk, &name);
             let healthy = disk.fingerprint_of(&|path| path.starts_with(data().join("logs")));
             disk.storage().rename(&own, &strange).unwrap();
+
             let done = mend(&disk, data(), None);
             assert_eq!(done.left, [], "{name}");
             let renamed =
@@ -50,6 +52,7 @@ fn renamed_segments_free_each_others_names_and_are_repaired_too() {
     for pair in names.windows(2).rev() {
         disk.storage().rename(&pair[0], &pair[1]).unwrap();
     }
+
     disk.flip_bit(names.last().unwrap(), Position(120), 2).unwrap();
     disk.flip_bit(&names[1], Position(120), 2).unwrap();
     let done = mend(&disk, data(), Some(other()));
@@ -68,6 +71,7 @@ fn a_file_that_does_not_fit_its_place_does_not_get_the_name() {
     let file = disk.storage().open(&copy, OpenMode::CreateNew).unwrap();
     file.write_at(Position(0), &[&read_file(&disk, &path)]).unwrap();
     file.sync().unwrap();
+
     let done = mend(&disk, data(), None);
     assert!(matches!(&done.steps[..], [Step { action: Action::Quarantine, .. }]), "{done:#?}");
 
@@ -77,11 +81,13 @@ fn a_file_that_does_not_fit_its_place_does_not_get_the_name() {
     make_checkpoint(&engine, 60, &writer);
     drop((writer, engine));
     assert_eq!(bases(&other_disk)[1], bases(&disk)[1]);
+
     let foreign = read_file(&other_disk, &path);
     disk.storage().remove(&path).unwrap();
     let file = disk.storage().open(&copy, OpenMode::CreateNew).unwrap();
     file.write_at(Position(0), &[&foreign]).unwrap();
     file.sync().unwrap();
+
     let done = mend(&disk, data(), None);
     let renamed = |step: &Step| matches!(step.action, Action::Rename { .. });
     assert!(!done.steps.iter().any(renamed), "{done:#?}");
@@ -103,9 +109,11 @@ fn of_two_files_that_claim_one_place_neither_gets_it() {
         let own = segment_path(*bases(&disk).last().unwrap());
         let bytes = read_file(&disk, &own);
         let first = frames(&disk, &own)[0].clone();
-        let (stale, full) = (own.with_extension(stale), own.with_extension(full));
+        let stale = own.with_extension(stale);
+        let full = own.with_extension(full);
         put(&disk, &stale, &bytes[..usize::try_from(first.end).unwrap()]);
         disk.storage().rename(&own, &full).unwrap();
+
         for _ in 0..2 {
             let done = mend(&disk, data(), None);
             assert_eq!(done.steps, [], "{done:#?}");
@@ -114,6 +122,7 @@ fn of_two_files_that_claim_one_place_neither_gets_it() {
                 assert!(is_named && disk.files().contains(path), "{done:#?}");
             }
         }
+
         // After an operator has removed one, the other is renamed.
         disk.storage().remove(&stale).unwrap();
         let done = mend(&disk, data(), None);
@@ -141,13 +150,15 @@ fn files_that_claim_a_place_which_the_copy_fills_are_quarantined() {
 #[test]
 fn a_copy_of_a_trimmed_segment_does_not_get_its_name_back() {
     let disk = embedded();
-    let (first, second) = (segment_path(0), bases(&disk)[1]);
+    let first = segment_path(0);
+    let second = bases(&disk)[1];
     let bytes = read_file(&disk, &first);
     let (log, _) = shared(&disk);
     for number in 0..2 {
         log.trim(Offset(second)).unwrap();
         log.append_durable(&batch(100 + number, 1, 10), TimestampMs(1)).unwrap();
     }
+
     drop(log);
     assert!(!disk.files().contains(&first));
     put(&disk, &first.with_extension("seg.bak"), &bytes);
@@ -161,17 +172,20 @@ fn a_copy_of_a_trimmed_segment_does_not_get_its_name_back() {
 #[test]
 fn segments_with_each_others_names_are_left() {
     let disk = stopped();
-    let (one, two) = (segment_path(bases(&disk)[0]), segment_path(bases(&disk)[1]));
+    let one = segment_path(bases(&disk)[0]);
+    let two = segment_path(bases(&disk)[1]);
     let healthy = disk.fingerprint_of(&|path| path.starts_with(data().join("logs")));
     let renamed = one.with_extension("x");
     for (from, to) in [(&one, &renamed), (&two, &one), (&renamed, &two)] {
         disk.storage().rename(from, to).unwrap();
     }
+
     let done = mend(&disk, data(), None);
     assert_eq!(done.steps, [], "{done:#?}");
     for path in [&one, &two] {
         assert!(done.left.iter().any(|left| left.path == *path), "{done:#?}");
     }
+
     disk.storage().rename(&one, &renamed).unwrap();
     assert_eq!(mend(&disk, data(), None).left, []);
     assert_eq!(disk.fingerprint_of(&|path| path.starts_with(data().join("logs"))), healthy);

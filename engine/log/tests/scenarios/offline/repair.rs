@@ -143,7 +143,8 @@ fn damages() -> Vec<(&'static str, SimDisk)> {
     case("two frames swapped", &|disk| {
         let all = frames(disk, &path);
         change(disk, &path, |bytes| {
-            let (one, two) = (all[1].clone(), all[4].clone());
+            let one = all[1].clone();
+            let two = all[4].clone();
             let first = bytes[at(one.start)..at(one.end)].to_vec();
             let second = bytes[at(two.start)..at(two.end)].to_vec();
             bytes[at(one.start)..at(one.end)].copy_from_slice(&second);
@@ -195,10 +196,12 @@ fn a_healthy_copy_brings_back_the_very_bytes_whatever_was_damaged() {
         let planned = planned(&disk, true);
         assert!(planned.left.is_empty() && !planned.steps.is_empty(), "{name}: {planned:#?}");
         assert_eq!(disk.fingerprint(), before, "{name}: a plan changes nothing");
+
         let done = mend(&disk, true).unwrap();
         assert_eq!(done.plan, planned, "{name}");
         assert_eq!(content(&disk), content(&stopped()), "{name}: {done:#?}");
         assert_eq!(damage(&disk), 0, "{name}");
+
         let mended = disk.fingerprint();
         let again = mend(&disk, true).unwrap();
         assert!(again.plan.steps.is_empty() && again.backups.is_empty(), "{name}: {again:#?}");
@@ -214,10 +217,12 @@ fn a_repair_that_was_cut_short_ends_right_when_it_is_run_again() {
         for path in disk.files() {
             disk.storage().open(&path, OpenMode::ReadWrite).unwrap().sync().unwrap();
         }
+
         disk.storage().sync_dir(&data().join("logs/7/3")).unwrap();
         let whole = disk.fork();
         let begin = whole.changes();
         mend(&whole, true).unwrap();
+
         let steps = whole.changes() - begin;
         for step in (0..=steps).rev().step_by(sized(5, 1)) {
             for crash in [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed: step + 100 }] {
@@ -239,6 +244,7 @@ fn what_is_overwritten_lies_in_quarantine() {
     let path = segment_path(0);
     let frame = frames(&disk, &path)[3].clone();
     disk.flip_bit(&path, Position(frame.start + 70), 2).unwrap();
+
     let bad = read_file(&disk, &path);
     let done = mend(&disk, true).unwrap();
     assert_eq!(done.backups.len(), 1);
@@ -279,12 +285,14 @@ fn a_damaged_copy_fills_the_holes_that_it_does_not_have_itself() {
     for at in [1, 4] {
         disk.flip_bit(&path, Position(all[at].start + 70), 2).unwrap();
     }
+
     disk.flip_bit(&copy, Position(all[4].start + 80), 2).unwrap();
     let done = mend(&disk, true).unwrap();
     assert_eq!(done.plan.steps.len(), 1, "{:#?}", done.plan);
     assert_eq!(done.plan.left.len(), 1);
     assert_eq!(done.plan.left[0].bytes, all[4]);
     assert_eq!(damage(&disk), 1);
+
     disk.flip_bit(&copy, Position(all[4].start + 80), 2).unwrap();
     mend(&disk, true).unwrap();
     assert_restored(&disk);
@@ -298,6 +306,7 @@ fn another_history_fills_no_hole() {
         let (_, stamp) = entry(index);
         writer.append(&batch(index + 1_000, 2, 98), stamp).unwrap();
     }
+
     make_checkpoint(&engine, 50, &writer);
     drop((writer, engine));
     for (name, disk) in damages() {
@@ -307,6 +316,7 @@ fn another_history_fills_no_hole() {
                 replace(&disk, &path, &bytes.0);
             }
         }
+
         let planned = planned(&disk, true);
         let fills = planned
             .steps
@@ -346,13 +356,16 @@ fn a_mended_log_is_opened_as_if_nothing_had_been() {
                 Err(error) => panic!("{name}: {error}"),
             };
         }
+
         make_checkpoint(&node, 51, &writer);
         drop((writer, node));
         mend(&disk, true).unwrap();
         assert_eq!(damage(&disk), 0, "{name}");
+
         // Without its active segment the node continued in another file, so the old one is sealed.
         let sealed_early = name.contains("active") || name.contains("all segments");
         assert!(sealed_early || content(&disk) == content(&stopped()), "{name}");
+
         let node = engine(&disk);
         let known = node.load_checkpoint(GROUP).unwrap().unwrap().newest.logs[0].clone();
         let (writer, recovery) = open(&node, Some(&known.state));
@@ -383,14 +396,17 @@ fn an_embedded_log_is_mended_from_a_backup() {
     log.idle().unwrap();
     drop(log);
     copy_tree(&disk);
+
     let healthy = content(&disk);
     let bases = bases(&disk);
     disk.flip_bit(&segment_path(bases[0]), Position(300), 1).unwrap();
+
     let last = segment_path(*bases.last().unwrap());
     disk.flip_bit(&last, Position(300), 1).unwrap();
     assert_eq!(damage(&disk), 2);
     mend(&disk, true).unwrap();
     assert_eq!(content(&disk), healthy);
+
     let end = frames(&disk, &last).last().unwrap().end;
     disk.storage()
         .open(&last, OpenMode::ReadWrite)
@@ -398,6 +414,7 @@ fn an_embedded_log_is_mended_from_a_backup() {
         .write_at(Position(end + 10), &[b"torn"])
         .unwrap();
     assert_eq!(damage(&disk), 0);
+
     let done = mend(&disk, true).unwrap();
     assert!(matches!(done.plan.steps[0].action, Action::CutTail { .. }), "{done:?}");
     let (log, recovery) = embedded_engine(&disk).open_log(LOG, CONFIG).unwrap();
@@ -409,16 +426,20 @@ fn an_embedded_log_is_mended_from_a_backup() {
 /// before. Only the active segment may be longer, by zeros: they are preallocated space.
 fn assert_undone(harms: &[(usize, Harm)]) {
     let disk = stopped();
-    let (bases, healthy) = (bases(&disk), content(&disk));
+    let bases = bases(&disk);
+    let healthy = content(&disk);
     for (which, harm) in harms {
         change(&disk, &segment_path(bases[which % bases.len()]), |bytes| inflict(bytes, harm));
     }
+
     let done = mend(&disk, true).unwrap();
     let mut found = content(&disk);
-    let (active, len) = (&mut found.last_mut().unwrap().1.0, healthy.last().unwrap().1.0.len());
+    let active = &mut found.last_mut().unwrap().1.0;
+    let len = healthy.last().unwrap().1.0.len();
     if active.iter().skip(len).all(|byte| *byte == 0) {
         active.truncate(len);
     }
+
     assert_eq!(found, healthy, "{harms:?}: {:#?}", done.plan);
     assert_eq!(damage(&disk), 0);
 }
@@ -444,7 +465,8 @@ proptest! {
 /// directory, but the disk still had the damage.
 #[test]
 fn a_repair_whose_sync_has_failed_is_repeated_by_the_next_run() {
-    let (disk, path) = (stopped(), segment_path(0));
+    let disk = stopped();
+    let path = segment_path(0);
     disk.flip_bit(&path, Position(frames(&disk, &path)[1].start + 70), 0).unwrap();
     disk.inject(Fault::next(Operation::Sync, Failure::Io).on_path(path.to_str().unwrap()));
     mend(&disk, true).unwrap_err();

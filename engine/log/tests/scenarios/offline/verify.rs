@@ -99,6 +99,7 @@ fn a_sound_directory_has_no_findings_and_every_byte_a_label() {
     assert!(verified.damage.is_empty() && verified.torn.is_empty(), "{verified:#?}");
     assert_eq!(verified.files, u64::try_from(bases(&disk).len()).unwrap());
     assert!(bases(&disk).len() > 3);
+
     let names = |base| {
         let map = map(&disk, &segment_path(base), Detail::Runs);
         assert_tiled(&map);
@@ -135,6 +136,7 @@ fn a_flipped_bit_in_header_index_or_footer_is_named_and_costs_no_records() {
         assert_eq!(only_damage(&disk), (path.clone(), at..at + 1, None, Why::Seal));
         disk.flip_bit(&path, Position(at), 0).unwrap();
     }
+
     disk.flip_bit(&path, Position(50), 0).unwrap();
     let (found, bytes, offsets, why) = only_damage(&disk);
     assert_eq!((found, bytes, offsets), (path, 0..80, None));
@@ -146,13 +148,16 @@ fn a_zeroed_sector_is_named_by_the_frames_that_it_touches() {
     let disk = stopped();
     let path = segment_path(0);
     write(&disk, &path, 512, &[0; 512]);
+
     let pristine = stopped();
     let touched: Vec<_> = frames(&pristine, &path)
         .into_iter()
         .filter(|(bytes, _)| bytes.start < 1024 && bytes.end > 512)
         .collect();
-    let (first, last) = (touched.first().unwrap(), touched.last().unwrap());
+    let first = touched.first().unwrap();
+    let last = touched.last().unwrap();
     let (found, bytes, offsets, _) = only_damage(&disk);
+
     assert_eq!(found, path);
     assert_eq!(bytes, first.0.start..last.0.end);
     assert_eq!(offsets, Some(first.1.start..last.1.end));
@@ -196,14 +201,17 @@ fn swapped_frames_are_told_where_they_belong() {
     let disk = stopped();
     let path = segment_path(0);
     let all = frames(&disk, &path);
-    let ((one, _), (other, _)) = (all[1].clone(), all[4].clone());
+    let (one, _) = all[1].clone();
+    let (other, _) = all[4].clone();
     assert_eq!(one.end - one.start, other.end - other.start);
+
     let content = read_file(&disk, &path);
     let slice = |range: &Range<u64>| {
         content[usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap()].to_vec()
     };
     write(&disk, &path, one.start, &slice(&other));
     write(&disk, &path, other.start, &slice(&one));
+
     let damage = verify(&disk).damage;
     let found: Vec<_> = damage.iter().map(|finding| (finding.bytes.clone(), finding.why.clone())).collect();
     let why = |belongs: u64, at: usize| Why::Displaced { belongs, offsets: all[at].1.clone() };
@@ -218,11 +226,13 @@ fn a_segment_of_another_log_is_foreign_and_its_place_is_empty() {
     let other = LogId { partition: Partition(4), ..LOG };
     let (mut writer, _) = engine.open_log(other, CONFIG, None).unwrap();
     append(&mut writer, 1..=50);
+
     let copied = read_file(&disk, &data().join("logs/7/4").join(segment_path(0).file_name().unwrap()));
     drop((writer, engine));
     let path = segment_path(0);
     truncate(&disk, &path, 0);
     write(&disk, &path, 0, &copied);
+
     let mut damage = verify(&disk).damage;
     damage.retain(|finding| finding.log == Some(LOG));
     assert_eq!(damage.len(), 1, "{damage:#?}");
@@ -236,6 +246,7 @@ fn missing_and_strange_files_are_named() {
     let disk = stopped();
     let bases = bases(&disk);
     disk.storage().remove(&segment_path(bases[1])).unwrap();
+
     let damage = only_damage(&disk);
     assert_eq!(
         damage,
@@ -264,11 +275,13 @@ fn above_the_checkpoint_nothing_is_damage() {
     append(&mut writer, 21..=50);
     drop((writer, engine));
     assert!(verify(&disk).damage.is_empty());
+
     let bases = bases(&disk);
     for base in &bases[bases.len() - 2..] {
         let (last, _) = frames(&disk, &segment_path(*base)).pop().unwrap();
         disk.flip_bit(&segment_path(*base), Position(last.start + 60), 1).unwrap();
     }
+
     let verified = verify(&disk);
     assert!(verified.damage.is_empty(), "{:#?}", verified.damage);
     assert_eq!(verified.torn.len(), 2);
@@ -287,6 +300,7 @@ fn a_tail_that_may_be_written_ahead_is_torn_only_if_the_file_ends_inside_its_las
         append(&mut writer, 3..=6);
         writer.sync_target().run().unwrap();
         drop((writer, engine));
+
         let path = segment_path(0);
         let position = Position(frames(&disk, &path)[nth].0.start);
         match byte {
@@ -302,7 +316,10 @@ fn a_tail_that_may_be_written_ahead_is_torn_only_if_the_file_ends_inside_its_las
             "{nth}, {byte:?}"
         );
         assert_eq!((verified.damage.len(), verified.torn.len()), (0, usize::from(byte.is_none())));
-        let (mut batches, mut damage, all) = (0, 0, Offset(0)..Offset(u64::MAX));
+
+        let mut batches = 0;
+        let mut damage = 0;
+        let all = Offset(0)..Offset(u64::MAX);
         offline::dump(disk.storage().as_ref(), &target(&disk).logs[0], &all, &mut |_| {}, &mut |dumped| {
             batches += usize::from(matches!(dumped, Dumped::Batch { .. }));
             damage += usize::from(matches!(dumped, Dumped::Damage(_)));
@@ -324,6 +341,7 @@ fn a_log_that_no_checkpoint_names_yet_may_have_lost_every_frame() {
     let (mut younger, _) = engine.open_log(log, CONFIG, None).unwrap();
     append(&mut younger, 21..=50);
     drop((writer, younger, engine));
+
     let dir = data().join("logs").join(log.generation.to_string()).join(log.partition.to_string());
     let segments: Vec<PathBuf> = disk.files().into_iter().filter(|path| path.starts_with(&dir)).collect();
     assert!(segments.len() > 1, "{segments:?}");
@@ -340,15 +358,18 @@ fn an_embedded_log_tells_a_torn_tail_from_damage() {
     let (disk, log) = empty_embedded(1);
     append_durably(&log, 1..=5, 2, 100, TimestampMs(1));
     drop(log);
+
     let path = segment_path(0);
     let parts = map(&disk, &path, Detail::Runs);
     assert_tiled(&parts);
     assert_eq!(parts.parts.last().unwrap().label, Label::Padding);
+
     let all = frames(&disk, &path);
     disk.flip_bit(&path, Position(all[4].0.start + 60), 1).unwrap();
     let verified = verify(&disk);
     assert!(verified.damage.is_empty(), "{:#?}", verified.damage);
     assert_eq!(verified.torn.len(), 1);
+
     disk.flip_bit(&path, Position(all[1].0.start + 60), 1).unwrap();
     let (_, bytes, offsets, _) = only_damage(&disk);
     assert_eq!((bytes, offsets), (all[1].0.clone(), Some(all[1].1.clone())));
@@ -368,6 +389,7 @@ fn a_copy_without_its_directory_is_judged_by_itself() {
             .write_at(Position(0), &[&read_file(&disk, &path)])
             .unwrap();
     }
+
     let first = copy.join(segment_path(0).file_name().unwrap());
     disk.flip_bit(&first, Position(10), 0).unwrap();
     for path in [&copy, &first] {

@@ -13,6 +13,7 @@ fn a_conflict_names_the_end_and_appends_nothing() {
             assert!(matches!(refused, Err(Error::Conflict { end: 2, .. })), "{expected}: {refused:?}");
         }
     }
+
     let sent = NewRecord { key: Some(b"order"), value: b"sent", ..NewRecord::default() };
     assert_eq!(log.append_records_if(2, &[sent]).unwrap(), 2);
     assert_eq!(log.end(), 3);
@@ -29,6 +30,7 @@ fn competing_threads_raise_a_counter_without_losing_a_step() {
             Err(error) => panic!("{error}"),
         }
     };
+
     std::thread::scope(|threads| {
         for _ in 0..4 {
             threads.spawn(|| (0..50).for_each(|_| raise()));

@@ -44,6 +44,7 @@ fn records_are_there_after_the_log_is_opened_again() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::open(dir.path().join("orders"), Retention::All).unwrap();
     assert_eq!(log.append(["paid", "sent"]).unwrap(), 0);
+
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(1_234);
     let headers: [(&[u8], &[u8]); 1] = [(b"by", b"post")];
     let record = NewRecord { key: Some(b"7"), value: b"delivered", headers: &headers, time: Some(time) };
@@ -96,7 +97,8 @@ fn the_data_directory_of_a_node_is_refused() {
 /// power cut removed the directory with all acknowledged records.
 #[test]
 fn a_directory_with_new_parents_survives_a_power_cut() {
-    let (disk, dir) = (SimDisk::new(7), Path::new("/srv/shop/orders"));
+    let disk = SimDisk::new(7);
+    let dir = Path::new("/srv/shop/orders");
     let open = || {
         let engine = Engine::open_or_format(disk.storage(), dir, NewIdentity::random(), options()).unwrap();
         open_in(&engine, Retention::All)
@@ -127,6 +129,7 @@ fn a_destructor_may_append_during_a_panic() {
             drop(self.0.append(["aborted"]));
         }
     }
+
     let log = open(&formatted(7));
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let _notes = Notes(&log);
@@ -158,6 +161,7 @@ fn syncs_of_sixteen_threads() -> usize {
     let (engine, moments) = watched_embedded(&disk);
     let log = open_in(&engine, Retention::All);
     log.append(["the segment exists"]).unwrap();
+
     let appending = Arc::new(AtomicUsize::new(0));
     let others = Arc::clone(&appending);
     *moments.after_sync.lock().unwrap() = Some(Box::new(move || {
@@ -176,6 +180,7 @@ fn syncs_of_sixteen_threads() -> usize {
             });
         }
     });
+
     let syncs = disk.calls().iter().filter(|call| call.operation == Operation::Sync).count();
     assert_eq!(log.end(), 17);
     syncs
@@ -197,6 +202,7 @@ fn a_group_that_is_too_large_is_refused_whole() {
     let megabyte = vec![b'x'; 1 << 20];
     let error = log.append(vec![megabyte.as_slice(); 17]).unwrap_err();
     assert!(matches!(error, Error::GroupTooLarge { records: 16, .. }), "{error}");
+
     let error = log.append([vec![b'x'; 17 << 20]]).unwrap_err();
     assert!(matches!(error, Error::GroupTooLarge { records: 1, .. }), "{error}");
     assert_eq!(log.append((0..100_000).map(|number| number.to_string())).unwrap(), 0);
@@ -212,6 +218,7 @@ fn errors_tell_doubt_from_refusal() {
     let log = open(&disk);
     log.append(["paid"]).unwrap();
     disk.inject(Fault::next(Operation::Sync, Failure::Io).on_path(".seg"));
+
     let in_doubt = log.append(["sent"]).unwrap_err();
     assert!(matches!(in_doubt, Error::InDoubt(EmbeddedError::Sync(_))), "{in_doubt}");
     let refused = log.append(["delivered"]).unwrap_err();

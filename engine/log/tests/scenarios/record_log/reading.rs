@@ -44,13 +44,15 @@ fn followers_end_when_the_log_is_dropped() {
     let waiting = Arc::new(AtomicUsize::new(0));
     let followers: Vec<_> = (0..4)
         .map(|_| {
-            let (mut records, waiting) = (log.follow(0), Arc::clone(&waiting));
+            let mut records = log.follow(0);
+            let waiting = Arc::clone(&waiting);
             std::thread::spawn(move || {
                 waiting.fetch_add(1, Ordering::SeqCst);
                 records.next().is_none()
             })
         })
         .collect();
+
     let mut late = log.follow(0);
     eventually("all followers have started", || waiting.load(Ordering::SeqCst) >= 4);
     drop(log);
@@ -77,7 +79,8 @@ fn a_reader_of_a_closed_log_does_not_end_in_silence() {
 fn a_follower_that_is_behind_when_the_log_is_closed_says_so() {
     let log = open(&formatted(7));
     log.append(["paid", "sent"]).unwrap();
-    let (mut behind, mut done) = (log.follow(1), log.follow(2));
+    let mut behind = log.follow(1);
+    let mut done = log.follow(2);
     drop(log);
     assert!(matches!(behind.next(), Some(Err(Error::Closed))));
     assert!(behind.next().is_none() && done.next().is_none());
@@ -91,6 +94,7 @@ fn a_log_can_be_opened_again_at_once_although_a_follower_reads() {
     let (engine, moments) = watched_embedded(&disk);
     let log = open_in(&engine, Retention::All);
     log.append(["paid"]).unwrap();
+
     let reading = Arc::new(AtomicUsize::new(0));
     let begun = Arc::clone(&reading);
     *moments.at_open.lock().unwrap() = Some(Box::new(move || {
@@ -100,12 +104,14 @@ fn a_log_can_be_opened_again_at_once_although_a_follower_reads() {
             std::thread::yield_now();
         }
     }));
+
     let mut records = log.follow(0);
     let follower = std::thread::spawn(move || records.next().unwrap().unwrap().offset);
     // A pause would miss the moment.
     while reading.load(Ordering::SeqCst) == 0 && !follower.is_finished() {
         std::thread::yield_now();
     }
+
     drop(log);
     let log = open_in(&engine, Retention::All);
     assert_eq!((follower.join().unwrap(), log.end()), (0, 1));
@@ -132,6 +138,7 @@ fn a_follower_hears_once_that_records_were_removed() {
     for number in 0..10 {
         log.append([number.to_string()]).unwrap();
     }
+
     log.trim(7).unwrap();
     assert!(matches!(records.next(), Some(Err(Error::Trimmed { start: 7 }))));
     let rest: Vec<_> = records.take(3).map(|record| record.unwrap().offset).collect();
@@ -177,6 +184,7 @@ fn reading_goes_on_behind_damage() {
     for number in 0..3 {
         log.append([number.to_string()]).unwrap();
     }
+
     drop(log);
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 65), 1).unwrap();
     let log = open(&disk);
@@ -195,6 +203,7 @@ fn a_follower_outlasts_damage_at_the_end_of_the_log() {
     for position in [80 + 48 + 65, log.bytes() - 1] {
         disk.flip_bit(&segment_path(0), Position(position), 1).unwrap();
     }
+
     let mut records = log.follow(0);
     let is_damaged = |read| matches!(read, Err(Error::Read(ReadError::Damaged { .. })));
     assert!(is_damaged(records.try_next()));
@@ -246,6 +255,7 @@ fn a_stream_wakes_its_task() {
     let mut context = Context::from_waker(&waker);
     let mut poll = || stream.as_mut().poll_next(&mut context);
     assert!(poll().is_pending());
+
     log.append(["paid"]).unwrap();
     assert_eq!(counts.0.load(Ordering::SeqCst), 1);
     assert!(matches!(poll(), Poll::Ready(Some(Ok(record))) if record.offset == 0));

@@ -39,10 +39,12 @@ fn a_log_keeps_the_newest_bytes_and_little_more() {
             log = open_in(&embedded_engine(&disk), Retention::Bytes(KEPT));
         }
     }
+
     assert_eq!(
         log.read(log.start()).map(Result::unwrap).count(),
         usize::try_from(log.end() - log.start()).unwrap()
     );
+
     // The next program keeps less.
     drop(log);
     let log = open_in(&embedded_engine(&disk), Retention::Bytes(300_000));
@@ -76,7 +78,9 @@ fn an_append_that_cannot_remove_old_records_appends_nothing() {
         lasting: Lasting::Always,
         ..Fault::next(Operation::Create, Failure::Io).on_path("checkpoints")
     });
-    let (mut appended, mut refused) = (2, 0);
+
+    let mut appended = 2;
+    let mut refused = 0;
     for _ in 0..6 {
         match append() {
             Ok(_) => appended += 1,
@@ -84,6 +88,7 @@ fn an_append_that_cannot_remove_old_records_appends_nothing() {
             Err(error) => panic!("{error}"),
         }
     }
+
     assert!(refused > 0);
     assert_eq!(log.end(), appended);
     disk.clear_faults();
@@ -99,11 +104,13 @@ fn a_log_whose_old_records_cannot_be_removed_can_be_read() {
     for _ in 0..9 {
         log.append([vec![b'x'; 100_000]]).unwrap();
     }
+
     drop(log);
     disk.inject(Fault {
         lasting: Lasting::Always,
         ..Fault::next(Operation::Create, Failure::Io).on_path("checkpoints")
     });
+
     let log = open_in(&embedded_engine(&disk), Retention::Bytes(1));
     assert_eq!(log.read(0).map(Result::unwrap).count(), 9);
     assert!(matches!(log.append(["new"]), Err(Error::Refused(_))));
@@ -146,12 +153,14 @@ fn keeping(disk: &SimDisk, clock: &Arc<SetClock>, retention: Retention) -> Log {
 
 #[test]
 fn the_strictest_of_several_limits_decides_also_without_appends() {
-    let (disk, clock) = (formatted(7), Arc::new(SetClock::default()));
+    let disk = formatted(7);
+    let clock = Arc::new(SetClock::default());
     let retention = Retention::Several { age: Some(HOUR), bytes: Some(1_000_000), records: Some(80) };
     let log = keeping(&disk, &clock, retention);
     for _ in 0..200 {
         log.append(["small"]).unwrap();
     }
+
     assert!((80..=101).contains(&(log.end() - log.start())), "the number: from {}", log.start());
     for _ in 0..40 {
         log.append([vec![b'x'; 100_000]]).unwrap();
@@ -170,7 +179,8 @@ fn the_strictest_of_several_limits_decides_also_without_appends() {
 /// and a quarter, however little is appended.
 #[test]
 fn a_log_keeps_records_up_to_an_age() {
-    let (disk, clock) = (formatted(7), Arc::new(SetClock::default()));
+    let disk = formatted(7);
+    let clock = Arc::new(SetClock::default());
     let log = keeping_an_hour(&disk, &clock);
     for minute in 0..300_i64 {
         clock.set(minute);
@@ -179,6 +189,7 @@ fn a_log_keeps_records_up_to_an_age() {
         assert!(oldest <= (minute - 60).max(0), "{oldest} at {minute}");
         assert!(oldest >= minute - 75, "{oldest} at {minute}");
     }
+
     // After a day without appends everything is old.
     clock.set(2_000);
     log.append(["the only one"]).unwrap();
@@ -192,7 +203,8 @@ fn a_log_keeps_records_up_to_an_age() {
 /// then, and it was kept forever, together with all later ones.
 #[test]
 fn a_damaged_header_does_not_stop_the_removal_of_old_records() {
-    let (disk, clock) = (formatted(7), Arc::new(SetClock::default()));
+    let disk = formatted(7);
+    let clock = Arc::new(SetClock::default());
     let log = keeping_an_hour(&disk, &clock);
     for number in 0..30 {
         clock.set(10 * number);
@@ -208,7 +220,8 @@ fn a_damaged_header_does_not_stop_the_removal_of_old_records() {
 /// program was slow, the next append took the group for old and removed it.
 #[test]
 fn the_age_of_a_group_begins_with_its_append() {
-    let (disk, clock) = (formatted(7), Arc::new(SetClock::default()));
+    let disk = formatted(7);
+    let clock = Arc::new(SetClock::default());
     let log = keeping_an_hour(&disk, &clock);
     let slow = std::iter::once_with(|| {
         clock.set(200);
@@ -224,12 +237,14 @@ fn the_age_of_a_group_begins_with_its_append() {
 /// The log could not be opened, because its records could not be removed.
 #[test]
 fn nothing_is_removed_from_a_log_with_an_unreadable_end() {
-    let (disk, clock) = (formatted(7), Arc::new(SetClock::default()));
+    let disk = formatted(7);
+    let clock = Arc::new(SetClock::default());
     let log = keeping_an_hour(&disk, &clock);
     for minute in [0, 10] {
         clock.set(minute);
         log.append([minute.to_string()]).unwrap();
     }
+
     drop(log);
     clock.set(2_000);
     let newest = segment_path(1);
@@ -237,6 +252,7 @@ fn nothing_is_removed_from_a_log_with_an_unreadable_end() {
         lasting: Lasting::Always,
         ..Fault::next(Operation::Open, Failure::Io).on_path(newest.to_str().unwrap())
     });
+
     let log = keeping_an_hour(&disk, &clock);
     assert_eq!(values(&log, 0), [(0, "0".to_owned())]);
     assert!(matches!(log.append(["new"]), Err(Error::Refused(_))));
@@ -264,7 +280,8 @@ fn a_log_keeps_the_newest_records_and_little_more() {
 /// longer by the length of the pause.
 #[test]
 fn records_before_a_pause_expire_by_their_own_age() {
-    let (disk, clock) = (formatted(7), Arc::new(SetClock::default()));
+    let disk = formatted(7);
+    let clock = Arc::new(SetClock::default());
     let log = keeping_an_hour(&disk, &clock);
     log.append(["before"]).unwrap();
     clock.set(50);

@@ -52,16 +52,20 @@ pub(super) fn broken_above() -> Rows {
 /// A bad sector in the tail is cut like any torn byte. The copy has a pattern in its place. A file
 /// that cannot be opened is moved completely, without reading it.
 pub(super) fn unreadable_above_consensus() -> Rows {
-    let (disk, config) = (formatted(1), LogConfig { segment_bytes: 1 << 20, ..CONFIG });
+    let disk = formatted(1);
+    let config = LogConfig { segment_bytes: 1 << 20, ..CONFIG };
     let first = engine(&disk);
     let (mut writer, _) = first.open_log(LOG, config, None).unwrap();
     append(&mut writer, 1..=3);
+
     let state = make_checkpoint(&first, 3, &writer);
     append(&mut writer, 4..=60);
     writer.sync_target().run().unwrap();
+
     let untouched = log_files(&disk);
     disk.crash(Crash::ProcessOnly);
     disk.spoil(&segment_path(0), 5_000..5_001).unwrap();
+
     let second = engine(&disk);
     let (mut writer, recovery) = second.open_log(LOG, config, Some(&state)).unwrap();
     assert_eq!(pieces(&disk), 1);

@@ -49,6 +49,7 @@ pub(super) fn broken_below() -> Rows {
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
+
     let (log, recovery) = shared(&disk);
     let (offsets, errors) = read_around(&log.reader());
     assert_eq!(offsets, (2..6).collect());
@@ -65,6 +66,7 @@ pub(super) fn unreadable_below() -> Rows {
     let before = log_files(&disk);
     let (base, next) = second(&disk);
     refuse(&disk, Operation::Open, &format!("/{base:020}.seg"));
+
     let log = reopen(&disk, &state);
     let (offsets, errors) = read_around(&log.reader());
     assert_eq!(offsets.len(), 120 - usize::try_from(next - base).unwrap());
@@ -74,6 +76,7 @@ pub(super) fn unreadable_below() -> Rows {
         }
         other => panic!("{other:?}"),
     }
+
     assert_eq!(log.writer.damage(), [], "the error may be temporary");
     let rows = log.rows();
     disk.clear_faults();
@@ -162,6 +165,7 @@ pub(super) fn trimmed() -> Rows {
     for _ in 0..2 {
         log.trim(Offset(to)).unwrap();
     }
+
     drop(log);
     disk.crash(Crash::ProcessOnly);
     // The files unlinked by the trim exist again, as after a crash that lost the unlinking.
@@ -169,6 +173,7 @@ pub(super) fn trimmed() -> Rows {
         let file = disk.storage().open(&segment_path(base), OpenMode::CreateNew).unwrap();
         file.write_at(Position::ZERO, &[&crate::world::read_file(&kept, &segment_path(base))]).unwrap();
     }
+
     let engine = embedded_engine(&disk);
     let (log, recovery) = engine.open_log(crate::world::LOG, crate::world::CONFIG).unwrap();
     assert_eq!(recovery.trimmed, 2);

@@ -89,6 +89,7 @@ pub(super) fn checkpoint_newer_format() -> Rows {
         let crc = crc32c::crc32c(&bytes[..end]);
         bytes[end..].copy_from_slice(&crc.to_le_bytes());
     });
+
     let engine = engine(&disk);
     assert!(matches!(engine.load_checkpoint(GROUP), Err(CheckpointError::Newer { .. })));
     assert!(disk.files().contains(&file(2)) && disk.files().contains(&file(1)));
@@ -110,6 +111,7 @@ pub(super) fn checkpoint_unfinished() -> Rows {
     let unfinished = file(3).with_extension("ckpt.tmp");
     let half = disk.storage().open(&unfinished, OpenMode::CreateNew).unwrap();
     half.write_at(Position::ZERO, &[b"half"]).unwrap();
+
     let engine = engine(&disk);
     assert_eq!(loaded(&engine), (2, Some(1)));
     assert!(!disk.files().contains(&unfinished));
@@ -144,6 +146,7 @@ pub(super) fn checkpoint_none_valid() -> Rows {
     for index in [1, 2] {
         disk.flip_bit(&file(index), Position(40), 3).unwrap();
     }
+
     let engine = engine(&disk);
     assert!(matches!(engine.load_checkpoint(GROUP), Err(CheckpointError::AllBad { count: 2, .. })));
     assert!(disk.files().contains(&file(2)) && disk.files().contains(&file(1)));
@@ -158,10 +161,12 @@ pub(super) fn checkpoint_starts_lost() -> Rows {
     log.trim(Offset(2)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
+
     let checkpoints = disk.files().into_iter().filter(|path| path.extension().is_some_and(|it| it == "ckpt"));
     for path in checkpoints {
         disk.flip_bit(&path, Position(40), 3).unwrap();
     }
+
     let engine = embedded_engine(&disk);
     let (log, _) = engine.open_log(LOG, CONFIG).unwrap();
     assert_eq!((log.reader().start(), log.reader().end()), (Offset(2), Offset(2)));

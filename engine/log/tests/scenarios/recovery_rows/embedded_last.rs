@@ -52,6 +52,7 @@ pub(super) fn unreadable_above_embedded() -> Rows {
         disk.crash(Crash::ProcessOnly);
         assert_eq!((log_files(&disk), pieces(&disk)), (before.clone(), 0));
     }
+
     let (log, recovery) = shared(&disk);
     assert!(recovery.is_clean(), "{recovery:?}");
     assert_eq!(log.append_durable(&batch(60, 1, 1), NOW).unwrap().base_offset, Offset(60));
@@ -79,15 +80,18 @@ pub(super) fn replaced() -> Rows {
     let first = read_file(&disk, &segment_path(0));
     let last = *bases(&disk).last().unwrap();
     rewrite(&disk, &segment_path(last), |bytes| *bytes = first.clone());
+
     let before = log_files(&disk);
     let (log, recovery) = shared(&disk);
     is_read_only(&log, last);
     assert_eq!((log_files(&disk), recovery.read_only), (before, Some(segment_path(last))));
     drop(log);
     disk.crash(Crash::ProcessOnly);
+
     // In a position where the log cannot have a segment, such a copy proves nothing.
     let moved = disk.storage();
     moved.remove(&segment_path(last)).unwrap();
+
     let stray = moved.open(&segment_path(1_000), OpenMode::CreateNew).unwrap();
     stray.write_at(Position::ZERO, &[&first]).unwrap();
     let (log, strayed) = shared(&disk);
@@ -108,6 +112,7 @@ fn a_foreign_header_over_the_last_segment_loses_only_what_it_covers() {
         for number in 0..count {
             log.append(&batch(number, 1, 100), NOW).unwrap();
         }
+
         log.sync().unwrap();
         drop(log);
         let engine = embedded_engine(&disk);
@@ -116,9 +121,11 @@ fn a_foreign_header_over_the_last_segment_loses_only_what_it_covers() {
         log.append_durable(&batch(9, 1, 100), NOW).unwrap();
         drop((log, engine));
         disk.crash(Crash::ProcessOnly);
+
         let theirs = segment_path(0).to_str().unwrap().replace("/7/3/", "/7/4/");
         let theirs = read_file(&disk, std::path::Path::new(&theirs));
         rewrite(&disk, &segment_path(0), |bytes| bytes[..covered].copy_from_slice(&theirs[..covered]));
+
         let (log, recovery) = shared(&disk);
         let lost = u64::from(covered > 80);
         assert_eq!(recovery.damage.iter().map(|range| range.end.get()).sum::<u64>(), lost);

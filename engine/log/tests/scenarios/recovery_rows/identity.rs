@@ -60,6 +60,7 @@ pub(super) fn identity_one_bad() -> Rows {
             "broken" => disk.flip_bit(&copy("b"), Position(30), 1).unwrap(),
             _ => disk.spoil(&copy("b"), 0..64).unwrap(),
         }
+
         let report = start(&disk).unwrap();
         assert_eq!(report.healed_identity, Some(copy("b")));
         assert_eq!(pieces(&disk), kept, "{fault}");

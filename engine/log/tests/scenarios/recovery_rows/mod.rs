@@ -155,7 +155,8 @@ pub(super) fn all_rows(engine: &Engine) -> Rows {
 
 /// Reads everything and skips unreadable ranges. Returns the offsets read and the errors.
 pub(crate) fn read_around(reader: &LogReader) -> (BTreeSet<u64>, Vec<ReadError>) {
-    let (mut offsets, mut errors) = (BTreeSet::new(), Vec::new());
+    let mut offsets = BTreeSet::new();
+    let mut errors = Vec::new();
     let mut at = reader.start();
     while at < reader.end() {
         let before = at;

@@ -18,9 +18,11 @@ pub(super) fn unknown_name() -> Rows {
     let (disk, state) = crashed(5, 5);
     let storage = disk.storage();
     storage.open(&segment_path(0).with_file_name("notes.txt"), OpenMode::CreateNew).unwrap();
+
     let dir = segment_path(0).with_file_name("old");
     storage.create_dir(&dir).unwrap();
     storage.open(&dir.join("inside"), OpenMode::CreateNew).unwrap();
+
     let log = reopen(&disk, &state);
     assert_eq!(log.recovery.quarantined.len(), 2);
     assert_eq!(bases(&disk), [0]);
@@ -64,6 +66,7 @@ pub(super) fn covered() -> Rows {
             copy.write_at(Position::ZERO, &[&first]).unwrap();
         }
     };
+
     let (disk, state) = crashed(60, 60);
     strays(&disk);
     let log = reopen(&disk, &state);
@@ -98,6 +101,7 @@ pub(super) fn newer_format() -> Rows {
     let (disk, state) = crashed(3, 60);
     let second = segment_path(bases(&disk)[1]);
     rewrite_footer(&disk, &second, |footer| footer[8] = 2);
+
     let before = log_files(&disk);
     let (error, _) = refused(&disk, &state);
     assert!(matches!(error, LogError::UnknownFormat { found: 2, .. }), "{error}");

@@ -23,12 +23,14 @@ pub(super) fn decompress(body: &Bytes, bytes_max: usize) -> Result<Bytes, Record
         decompress_block(body, bytes_max, &mut out)?;
         return Ok(out.into());
     }
+
     let cut_short = || failed("a block is cut short");
     let mut rest = body.get(XERIAL_HEADER_BYTES..).ok_or_else(cut_short)?;
     while !rest.is_empty() {
         if rest.len() < 4 {
             return Err(cut_short());
         }
+
         let length = usize::try_from(rest.get_u32()).map_err(|_| cut_short())?;
         let (block, behind) = rest.split_at_checked(length).ok_or_else(cut_short)?;
         decompress_block(block, bytes_max, &mut out)?;
@@ -47,6 +49,7 @@ fn decompress_block(block: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> Result
     if length > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
         return Err(failed("a block declares more bytes than it can hold"));
     }
+
     out.resize(have + length, 0);
     let target = out.get_mut(have..).unwrap_or_default();
     snap::raw::Decoder::new().decompress(block, target).map_err(|error| failed(&error.to_string()))?;
@@ -63,6 +66,7 @@ pub(super) fn compress(body: &[u8]) -> Result<Vec<u8>, BuildError> {
     let mut out = Vec::with_capacity(XERIAL_HEADER_BYTES + body.len() / 2);
     out.extend_from_slice(&XERIAL_MAGIC);
     out.extend_from_slice(&XERIAL_VERSIONS);
+
     let mut encoder = snap::raw::Encoder::new();
     for block in body.chunks(XERIAL_BLOCK_BYTES) {
         let compressed = encoder.compress_vec(block).map_err(|error| failed(error.to_string()))?;

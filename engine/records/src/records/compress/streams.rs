@@ -29,6 +29,7 @@ pub(super) fn gunzip_member(body: &Bytes, bytes_max: usize) -> Result<Bytes, Rec
     if rest.is_empty() {
         return Ok(records);
     }
+
     let reason = "the body continues after its first member".to_owned();
     Err(RecordsError::Decompress { codec: Codec::Gzip, reason })
 }

@@ -99,6 +99,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Vec<NewRecord<'_>>, String> {
                 headers.len()
             ));
         }
+
         let headers =
             headers.into_iter().map(|Header { name, value }| (name.0, value.map(|value| value.0))).collect();
         parsed.push(NewRecord {
@@ -167,6 +168,7 @@ impl<'de> Visitor<'de> for DataVisitor {
                     "an object stands for bytes, so send JSON as a string: {error}"
                 ))
             })?;
+
         let bytes = STANDARD
             .decode(&*base64)
             .map_err(|error| A::Error::custom(format_args!("invalid base64: {error}")))?;

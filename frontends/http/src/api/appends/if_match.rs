@@ -22,6 +22,7 @@ impl IfMatch {
         if headers.contains_key("If-None-Match") {
             return Err(invalid("an append takes no `If-None-Match`"));
         }
+
         let mut known = Self { generation, expected_end: None };
         for value in headers.get_all(IF_MATCH) {
             let tag = value.to_str().ok().and_then(Self::parse);

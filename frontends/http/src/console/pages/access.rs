@@ -13,15 +13,19 @@ use crate::problem::Problem;
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (users, rules) =
         tokio::join!(operations::users(&visit.caller), operations::permissions(&visit.caller));
-    let (mut users, mut rules, matches) = (users?, rules?, widgets::matcher(visit));
+    let mut users = users?;
+    let mut rules = rules?;
+    let matches = widgets::matcher(visit);
     users.retain(|user| matches(&format!("user:{user}")));
     rules.retain(|rule| matches(&format!("{} {}", rule.principal, rule.resource)));
+
     let actions = html! {
         a.button href=(link("set-user", &[])) { "Add a user" }
         a.button href=(link("allow", &[])) { "Add a permission" }
         a.button href=(link("allow", &[("effect", "deny")])) { "Add a denial" }
         a.button href=(link("quotas", &[])) { "Quotas" }
     };
+
     Ok(Page::new("Access")
         .fixed(heading(&[], "Users and permissions", &actions))
         .fixed(widgets::filter(visit, "User or resource", &html! {}))
@@ -70,6 +74,7 @@ fn rule_table(visit: &Visit, rules: &[Acl]) -> Markup {
             }
         }
     };
+
     let columns =
         [Text("Principal"), Text("Effect"), Text("Operations"), Text("Resource"), Text("From"), Actions];
     html! {
@@ -97,6 +102,7 @@ pub(super) async fn set_user_form(visit: &Visit) -> Result<Page, Problem> {
         let fields = html! { (user) (passwords) };
         return form_page(visit, "Add a user", &fields, Button::Primary("Add the user"));
     }
+
     let warning =
         Tone::Warn.notice("All connections and logins of this user end, until they use the new password.");
     let fields = html! { (hidden("name", name)) (warning) (passwords) };
@@ -105,16 +111,19 @@ pub(super) async fn set_user_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn set_user(visit: &Visit) -> Result<Outcome, Problem> {
-    let (fields, new) = (&visit.fields, visit.fields.text("user").trim());
+    let fields = &visit.fields;
+    let new = visit.fields.text("user").trim();
     if fields.text("password") != fields.text("repeated") {
         return Err(Problem::malformed("the two passwords differ"));
     }
+
     // Otherwise the form for a new user would lock out the clients of an existing one.
     if !new.is_empty() && operations::users(&visit.caller).await?.iter().any(|user| user == new) {
         return Err(Problem::malformed(format!(
             "the user `{new}` exists: choose another name, or change the password"
         )));
     }
+
     let name = if new.is_empty() { fields.text("name") } else { new };
     operations::set_user(&visit.caller, name, fields.text("password")).await?;
     done("user-set")
@@ -164,6 +173,7 @@ fn rule(visit: &Visit) -> Result<Acl, Problem> {
     if operations.is_empty() {
         return Err(Problem::malformed("no operation is ticked"));
     }
+
     let [principal, resource, from] = ["principal", "resource", "from"].map(|name| visit.fields.text(name));
     let from = Some(from.trim()).filter(|from| !from.is_empty());
     operations::parse_rule(effect(visit)?, principal.trim(), &operations, resource, from)
@@ -191,6 +201,7 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Page, Problem> {
         (hidden("effect", effect.name()))
         (boxes("Operations", Operation::ALL.into_iter().map(is_ticked)))
     };
+
     match effect {
         Effect::Allow => form_page(visit, "Add a permission", &fields, Button::Primary("Add the permission")),
         Effect::Deny => form_page(visit, "Add a denial", &fields, Button::Danger("Add the denial")),

@@ -75,7 +75,8 @@ pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn create(visit: &Visit) -> Result<Outcome, Problem> {
-    let (fields, name) = (&visit.fields, visit.fields.text("name").trim());
+    let fields = &visit.fields;
+    let name = visit.fields.text("name").trim();
     let settings = assignments(visit, "settings")?.into_iter();
     let settings = settings.map(|(name, value)| Ok((name.trim().to_owned(), exact(name.trim(), value)?)));
     let draft = ChannelDraft {
@@ -99,6 +100,7 @@ pub(super) async fn configure_form(visit: &Visit) -> Result<Page, Problem> {
     let ChannelDetail { info, settings, .. } = channel(visit).await?;
     let mut settings = settings.unwrap_or_default();
     settings.sort_by_key(|setting| !setting.is_set);
+
     let count = info.partitions.len().to_string();
     let partitions = Field::new("partitions", "Partitions", "You can add partitions, but never remove them.");
     let fields = html! {
@@ -127,16 +129,20 @@ fn edits(visit: &Visit) -> Vec<(&'static str, &str, &str)> {
 }
 
 pub(super) async fn configure(visit: &Visit) -> Result<Outcome, Problem> {
-    let (name, edits) = (visit.fields.text("name"), edits(visit));
+    let name = visit.fields.text("name");
+    let edits = edits(visit);
     if edits.is_empty() {
         return Err(Problem::malformed("no field of the form has changed"));
     }
+
     for (name, _, new) in edits.iter().filter(|(.., new)| !new.is_empty()) {
         exact(name, new)?;
     }
+
     if visit.fields.text("confirmed").is_empty() {
         return Ok(Outcome::Confirm(review(visit, &channel(visit).await?.info, &edits)));
     }
+
     let generation = Generation(visit.fields.number("generation")?);
     let mut change = ChannelChange { generation, partitions: None, settings: BTreeMap::new() };
     for (field, _, new) in edits {
@@ -147,6 +153,7 @@ pub(super) async fn configure(visit: &Visit) -> Result<Outcome, Problem> {
             change.settings.insert(field.to_owned(), value);
         }
     }
+
     operations::configure_channel(&visit.caller, name, change).await?;
     Ok(Outcome::Go(link("channel", &[("name", name), ("done", "configured")])))
 }
@@ -169,6 +176,7 @@ fn review(visit: &Visit, info: &ChannelInfo, edits: &[(&str, &str, &str)]) -> Pa
             (Tone::Warn.notice("Records with a key may go to another partition than before. Nobody can remove partitions."))
         }
     };
+
     let button =
         if may_delete { Button::Danger("Apply the changes") } else { Button::Primary("Apply the changes") };
     form_page(visit, info, "Review the changes", &fields, button)
@@ -221,11 +229,13 @@ pub(super) async fn produce_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn produce(visit: &Visit) -> Result<Outcome, Problem> {
-    let (fields, name) = (&visit.fields, visit.fields.text("name"));
+    let fields = &visit.fields;
+    let name = visit.fields.text("name");
     let is_tombstone = fields.is_ticked("tombstone", "on");
     if is_tombstone && !fields.text("value").is_empty() {
         return Err(Problem::malformed("the form has a value, and also “No value” is ticked"));
     }
+
     let headers = assignments(visit, "headers")?.into_iter();
     let records = &[NewRecord {
         partition: fields.optional("partition")?.map(Partition),
@@ -237,11 +247,13 @@ pub(super) async fn produce(visit: &Visit) -> Result<Outcome, Problem> {
             .map(|(name, value)| (Vec::from(name).into(), Some(Vec::from(value).into())))
             .collect(),
     }];
+
     let generation = Some(Generation(fields.number("generation")?));
     let append = ChannelAppend { generation, ..ChannelAppend::of(name, records) };
     let (partition, offset) =
         operations::append(&visit.caller, append).await?.places.pop().ok_or_else(Problem::unexpected)?;
-    let (partition, offset) = (partition.to_string(), offset.to_string());
+    let partition = partition.to_string();
+    let offset = offset.to_string();
     let place = [("generation", fields.text("generation")), ("partition", &partition), ("offset", &offset)];
     Ok(Outcome::Go(link("record", &[&[("name", name)], &place[..], &[("done", "produced")]].concat())))
 }

@@ -33,6 +33,7 @@ fn worst(info: &ChannelInfo, health: Option<&Health>) -> Option<(Tone, String)> 
         ChannelState::Deleting => return Some((Tone::Neutral, "being deleted".to_owned())),
         ChannelState::Active => {}
     }
+
     let states = info.partitions.iter().map(|partition| Some(health?.group(partition.group)?.state));
     let states: Vec<GroupState> = states.collect::<Option<_>>()?;
     let worst = *states.iter().max_by_key(|state| Tone::of_group(**state))?;
@@ -48,11 +49,14 @@ fn state(info: &ChannelInfo, health: Option<&Health>) -> Markup {
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (all, health) = tokio::join!(operations::channels(&visit.caller), operations::verdict(&visit.caller));
-    let (mut found, health, matches) = (all?, health.ok(), widgets::matcher(visit));
+    let mut found = all?;
+    let health = health.ok();
+    let matches = widgets::matcher(visit);
     let health = health.as_deref();
     let only_troubled = !visit.fields.text("troubled").is_empty();
     let is_sound = |info: &ChannelInfo| matches!(worst(info, health), Some((Tone::Good, _)));
     found.retain(|channel| matches(&channel.info.name) && !(only_troubled && is_sound(&channel.info)));
+
     match visit.fields.text("sort") {
         "size" => found.sort_by_key(|channel| Reverse(channel.usage.bytes)),
         "records" => found.sort_by_key(|channel| Reverse(channel.usage.records)),
@@ -60,6 +64,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         "out" => found.sort_by_key(|channel| Reverse(channel.usage.bytes_out_per_second)),
         _ => {}
     }
+
     let pager = Pager::new(visit, "page", found.len(), ROWS);
     let rows = html! {
         @for ListedChannel { info, usage } in pager.of(&found) {
@@ -75,6 +80,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
+
     let columns = [
         Text("Channel"),
         Text("State"),
@@ -85,6 +91,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         Sorted("In", "in", visit),
         Sorted("Out", "out", visit),
     ];
+
     let blank =
         if only_troubled { "No channel needs attention." } else { "There is no channel that you may see." };
     let troubled = html! { label.tick { input type="checkbox" name="troubled" checked[only_troubled]; "Needs attention" } };
@@ -101,7 +108,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         operations::verdict(&visit.caller),
         Box::pin(clients::readers(visit)),
     );
-    let (ChannelDetail { info, usage, settings, starts }, health) = (channel?, health.ok());
+    let ChannelDetail { info, usage, settings, starts } = channel?;
+    let health = health.ok();
     let pager = Pager::new(visit, "page", info.partitions.len(), PARTITION_ROWS);
     let [first, count] =
         [pager.rows.start, pager.rows.len()].map(|number| u32::try_from(number).unwrap_or(u32::MAX));
@@ -120,6 +128,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         ("Replicas", html! { (info.replicas) }),
         ("Generation", html! { (info.generation) }),
     ]);
+
     let to = |page| link(page, &[("name", name)]);
     let actions = html! {
         a.button.primary href=(to("records")) { "Records" }
@@ -127,6 +136,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         a.button href=(to("configure-channel")) { "Configure" }
         a.button.danger href=(to("delete-channel")) { "Delete" }
     };
+
     let partitions = partitions(&info, &pager, health.as_deref(), &compared);
     Ok(widgets::page(&[("Channels", link("channels", &[]))], name, &actions)
         .live("mode", mode)
@@ -153,6 +163,7 @@ fn starts_table(partitions: &[PartitionInfo], starts: &[LogStarts]) -> Markup {
             }
         }
     };
+
     let columns = ["Partition", "Log start", "On the nodes", "In backups"].map(Text);
     html! {
         (section("Oldest records", "The first offsets, and what holds them."))
@@ -174,6 +185,7 @@ fn partitions(
         }
     };
     let columns = ["Partition", "State", "Leader", "Log end on each replica", "Chains"].map(Text);
+
     html! {
         (section("Partitions", "Equal chains prove that the replicas have the same history."))
         @if let Err(problem) = compared { (Tone::Neutral.notice(&format!("The replicas are not compared. {}", problem.message))) }
@@ -187,8 +199,8 @@ fn partition_row(
     health: Option<&Health>,
     compared: Option<&ComparedPartition>,
 ) -> Markup {
-    let (number, group) =
-        (info.log.partition.to_string(), health.and_then(|health| health.group(info.group)));
+    let number = info.log.partition.to_string();
+    let group = health.and_then(|health| health.group(info.group));
     let end = |node| compared?.replicas.iter().find(|replica| replica.node == node)?.end;
     html! {
         tr data-key=(number) {

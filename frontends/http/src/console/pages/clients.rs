@@ -26,6 +26,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         @if !silent.is_empty() { (Tone::Warn.notice(&format!("No answer from {silent}. The connections there are unknown."))) }
         (connections(&pager, &found.connections, found.total, widgets::blank(visit, "No connection is known.")))
     };
+
     Ok(widgets::page(&[], "Connections", &html! {})
         .fixed(widgets::filter(visit, "Principal, address, client", &html! {}))
         .live("list", list))
@@ -47,6 +48,7 @@ fn connections(pager: &Pager<'_>, listed: &[ClientConnection], total: u64, blank
             }
         }
     };
+
     let columns =
         ["Principal", "Protocol", "Address", "Client id", "Software", "Node", "Since (UTC)"].map(Text);
     html! {
@@ -78,6 +80,7 @@ pub(super) async fn readers(visit: &Visit) -> [Markup; 2] {
             return [html! { (heading) p.card.blank { "Unknown. " (prose(&problem.message)) } }, html! {}];
         }
     };
+
     let pager = Pager::new(visit, "readers", readers.len(), READER_ROWS);
     let rows = html! { @for reader in pager.of(&readers) { (reader_row(reader)) } };
     let blank = if unknown.is_empty() { "The channel has no group and no cursor." } else { "None is known." };
@@ -94,6 +97,7 @@ pub(super) async fn readers(visit: &Visit) -> [Markup; 2] {
             text::counted(fetching, "connection")
         ),
     };
+
     let connected = html! {
         (section("Fetching connections", "They have fetched in the last 5 minutes, with or without a group."))
         (connections(&Pager::new(visit, "clients", clients.len(), READER_ROWS), &clients, fetching, &blank))

@@ -26,6 +26,7 @@ pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
         within(PART_SECONDS_MAX, operations::history(&visit.caller)),
         newest_events(visit, RECENT_EVENTS),
     );
+
     let missing = |title, problem: &Problem| {
         html! { (section(title, "")) p.card.blank { "Unknown. " (prose(&problem.message)) } }
     };
@@ -35,6 +36,7 @@ pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
             (widgets::events(page.events.iter().rev(), "Nothing has happened yet."))
         }
     };
+
     let nodes_of = health.iter().flat_map(|health| &health.nodes);
     let absent = nodes_of.filter(|node| node.report.is_none()).map(|node| widgets::node(node.info.node));
     let absent = text::listed(absent);
@@ -44,6 +46,7 @@ pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
             @if !absent.is_empty() { p.faint { "The plots lack the share of " (absent) ", also in the past." } }
         }
     };
+
     Ok(Page::new("Overview")
         .live("nodes", health.map_or_else(|problem| missing("Nodes", &problem), |health| nodes(&health)))
         .live("load", loads.map_or_else(|problem| missing("Load", &problem), |loads| load(&loads)))
@@ -68,6 +71,7 @@ fn nodes(health: &Health) -> Markup {
         Text("Kafka"),
         Text("Version"),
     ];
+
     let rows = html! { @for node in &health.nodes { (node_row(node, health)) } };
     html! {
         (section("Nodes", ""))
@@ -88,9 +92,11 @@ fn links(health: &Health) -> Markup {
             @if from.info.node != to { (known(link, shown)) }
         }
     };
+
     let names: Vec<String> = health.nodes.iter().map(|to| format!("To node {}", to.info.node)).collect();
     let mut columns = vec![Column::Text("From")];
     columns.extend(names.iter().map(|name| Column::Number(name)));
+
     let rows = html! {
         @for from in &health.nodes {
             tr data-key=(from.info.node) {
@@ -113,6 +119,7 @@ fn load(loads: &[NodeLoad]) -> Markup {
         Number("Stored"),
         Number("Share of its disk"),
     ];
+
     let percent = |load: &NodeLoad| {
         let stored = load.stored_bytes?;
         stored.saturating_mul(100).checked_div(stored.saturating_add(load.free_bytes?))
@@ -145,6 +152,7 @@ fn node_row(NodeHealth { info, membership, presence, report }: &NodeHealth, heal
         NodeState::Draining => ", being removed",
         NodeState::Removed => ", removed",
     };
+
     let leads = health.groups.iter().filter(|group| group.leader == Some(info.node)).count();
     let disk = report.as_ref().map(|report| report.disk);
     // Another node has chosen this address. With other characters it could be any URL.
@@ -184,7 +192,8 @@ pub(super) async fn events(visit: &Visit) -> Result<Page, Problem> {
     let after = before.map(|before| before.saturating_sub(u64::from(EVENTS_PER_ANSWER_MAX) + 1));
     let request = EventsRequest { after, count: EVENTS_PER_ANSWER_MAX, wait_ms: 0 };
     let page = operations::events(&visit.caller, request).await?;
-    let (kind, matches) = (visit.fields.text("kind"), widgets::matcher(visit));
+    let kind = visit.fields.text("kind");
+    let matches = widgets::matcher(visit);
     let is_wanted = |event: &&Event| {
         before.is_none_or(|before| event.number < before)
             && (kind.is_empty() || event.kind.name() == kind)
@@ -206,6 +215,7 @@ pub(super) async fn events(visit: &Visit) -> Result<Page, Problem> {
             p { a href=(visit.link_with(&[("before", &first.to_string()), ("page", "")])) { "Look at older events" } }
         }
     };
+
     let kinds: Vec<_> =
         [("", "all")].into_iter().chain(EventKind::ALL.map(|kind| (kind.name(), kind.name()))).collect();
     let kinds = Field::new("kind", "Kind", "").value(kind).choice(visit, &kinds);
@@ -216,7 +226,8 @@ pub(super) async fn events(visit: &Visit) -> Result<Page, Problem> {
 
 pub(super) async fn acknowledge_form(visit: &Visit) -> Result<Page, Problem> {
     visit.caller.acting()?;
-    let (loss, health) = (visit.fields.number::<u64>("loss")?, operations::verdict(&visit.caller).await?);
+    let loss = visit.fields.number::<u64>("loss")?;
+    let health = operations::verdict(&visit.caller).await?;
     let finding = health.findings.iter().find(|finding| finding.loss == Some(loss));
     let finding = finding.ok_or_else(|| Problem::missing(format!("open loss with the number {loss}")))?;
     let fields = html! {
@@ -226,7 +237,9 @@ pub(super) async fn acknowledge_form(visit: &Visit) -> Result<Page, Problem> {
         @if finding.affected.partition_count > 0 { p { "Affected partitions: " (finding.affected) } }
         p { "An acknowledgement brings no record back. The verdict then no longer shows this loss, and the events name you." }
     };
-    let (title, button) = (format!("Acknowledge loss {loss}"), Button::Danger("Acknowledge the loss"));
+
+    let title = format!("Acknowledge loss {loss}");
+    let button = Button::Danger("Acknowledge the loss");
     Ok(widgets::form_page(visit, &[("Overview", "/".to_owned())], &title, &fields, button))
 }
 

@@ -33,7 +33,8 @@ fn link_to(
 pub(super) async fn list(visit: &Visit, queues: &[NamedQueue]) -> Markup {
     let group = visit.fields.text("name");
     let read = async {
-        let (partition, offset) = (visit.fields.optional("partition")?, visit.fields.optional("offset")?);
+        let partition = visit.fields.optional("partition")?;
+        let offset = visit.fields.optional("offset")?;
         let from = operations::PageStart {
             channel: visit.fields.text("channel"),
             partition: Partition(partition.unwrap_or(0)),
@@ -41,6 +42,7 @@ pub(super) async fn list(visit: &Visit, queues: &[NamedQueue]) -> Markup {
         };
         operations::dead_letters(&visit.caller, group, queues, from, SHOWN_MAX).await
     };
+
     let has_none = queues.iter().all(|queue| queue.dead_letters() == Some(0));
     let page = if has_none { None } else { Some(within(SECONDS_MAX, Box::pin(read)).await) };
     html! {
@@ -65,6 +67,7 @@ fn letters(visit: &Visit, DeadLetterPage { letters, next, complete }: &DeadLette
         Text("Reason and error output"),
         Actions,
     ];
+
     let of_group = |page| link(page, &[("name", group)]);
     html! {
         @if !complete { (Tone::Warn.notice("Some may be missing: a leader did not answer, or you may not read a channel.")) }
@@ -79,10 +82,11 @@ fn letters(visit: &Visit, DeadLetterPage { letters, next, complete }: &DeadLette
 }
 
 fn row(group: &str, record: &QueuedRecord, info: &DeadLetterInfo) -> Markup {
-    let (partition, offset) = (record.partition.to_string(), record.offset.to_string());
+    let partition = record.partition.to_string();
+    let offset = record.offset.to_string();
     let records = link("records", &[("name", &record.channel), ("partition", &partition), ("from", &offset)]);
-    let (report, which) =
-        (info.report.clone().unwrap_or_default(), format!("{}/{partition}/{offset}", record.channel));
+    let report = info.report.clone().unwrap_or_default();
+    let which = format!("{}/{partition}/{offset}", record.channel);
     html! {
         tr data-key=(which) {
             th.name scope="row" { (record.channel) }
@@ -120,7 +124,8 @@ fn chosen(Visit { fields, .. }: &Visit) -> Result<Option<QueuedRecord>, Problem>
 /// A form that asks for a confirmation.
 async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, Problem> {
     visit.caller.acting()?;
-    let (name, only) = (visit.fields.text("name"), chosen(visit)?);
+    let name = visit.fields.text("name");
+    let only = chosen(visit)?;
     let queues = operations::share_group(&visit.caller, name).await?.queues;
     let (noun, which) = match &only {
         Some(QueuedRecord { channel, partition, offset, .. }) => (
@@ -132,6 +137,7 @@ async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, P
             ("all dead letters", format!("The group has {} now.", text::counted(count, "dead letter")))
         }
     };
+
     let (title, effect, tone) = match action {
         DeadLetterAction::Retry => {
             (format!("Retry {noun}"), "A retried job runs again, with new counts.", Tone::Neutral)
@@ -142,6 +148,7 @@ async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, P
             Tone::Bad,
         ),
     };
+
     let fields = html! {
         (hidden("name", name))
         @if only.is_some() { @for field in RECORD { (hidden(field, visit.fields.text(field))) } }

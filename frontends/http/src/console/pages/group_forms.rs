@@ -31,7 +31,8 @@ fn busy(members: usize) -> Markup {
 
 pub(super) async fn reset_form(visit: &Visit) -> Result<Page, Problem> {
     visit.caller.acting()?;
-    let (fields, name) = (&visit.fields, visit.fields.text("name"));
+    let fields = &visit.fields;
+    let name = visit.fields.text("name");
     let field = |name, label| Field::new(name, label, "").value(fields.text(name));
     let choice = html! {
         form.filters action=(link("reset-group", &[])) {
@@ -43,16 +44,19 @@ pub(super) async fn reset_form(visit: &Visit) -> Result<Page, Problem> {
             small.faint { "Continue at: " (prose(POSITIONS)) ". The preview changes nothing." }
         }
     };
+
     let page = page(name, "Reset offsets").fixed(choice);
     if fields.text("to").is_empty() {
         return Ok(page);
     }
+
     let previewed = async {
         let channel = Some(fields.text("channel").trim().to_owned()).filter(|channel| !channel.is_empty());
-        let (to, partition) =
-            (position(fields.text("to"), text::now())?, fields.optional("partition")?.map(Partition));
+        let to = position(fields.text("to"), text::now())?;
+        let partition = fields.optional("partition")?.map(Partition);
         operations::preview_reset(&visit.caller, name, Reset { to, channel, partition }).await
     };
+
     Ok(page.fixed(
         previewed.await.map_or_else(|problem| widgets::problem(&problem), |found| preview(visit, &found)),
     ))
@@ -60,7 +64,8 @@ pub(super) async fn reset_form(visit: &Visit) -> Result<Page, Problem> {
 
 /// How many offsets a step skips, and how many it repeats.
 fn moved(step: &ResetStep) -> (u64, u64) {
-    let (old, new) = (step.committed.unwrap_or(step.to).get(), step.to.get());
+    let old = step.committed.unwrap_or(step.to).get();
+    let new = step.to.get();
     (new.saturating_sub(old), old.saturating_sub(new))
 }
 
@@ -82,6 +87,7 @@ fn preview(visit: &Visit, ResetPreview { members, partitions }: &ResetPreview) -
             }
         }
     };
+
     let sum = |(skipped, again): (u64, u64), (one, other)| {
         (skipped.saturating_add(one), again.saturating_add(other))
     };
@@ -99,6 +105,7 @@ fn preview(visit: &Visit, ResetPreview { members, partitions }: &ResetPreview) -
             b { (text::counted(skipped, "offset")) } " and read " b { (text::counted(again, "offset")) } " again."
         }
     };
+
     let columns = [Text("Channel"), Number("Partition"), Number("Committed"), Number("New"), Text("Effect")];
     html! {
         div {
@@ -112,7 +119,8 @@ fn preview(visit: &Visit, ResetPreview { members, partitions }: &ResetPreview) -
 }
 
 pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
-    let (name, mut steps) = (visit.fields.text("name"), Vec::new());
+    let name = visit.fields.text("name");
+    let mut steps = Vec::new();
     for field in visit.fields.all("offsets") {
         let (channel, cursor) = field.split_once(' ').unwrap_or_default();
         let Cursor { generation, offsets } = Cursor::parse("offsets", cursor)?;
@@ -120,6 +128,7 @@ pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
         if !tidelog_broker::Channels::is_channel_name(channel) {
             return Err(Problem::malformed("`offsets` must begin with the name of a channel"));
         }
+
         let step = |(partition, to)| ResetStep {
             channel: channel.to_owned(),
             generation,
@@ -129,9 +138,11 @@ pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
         };
         steps.extend(offsets.into_iter().map(step));
     }
+
     if steps.is_empty() {
         return Err(Problem::malformed("the form has no offsets: look at a preview first"));
     }
+
     let next = match operations::apply_reset(&visit.caller, name, &steps).await? {
         Kind::Consumer => "group",
         Kind::Share => "share-group",
@@ -142,11 +153,12 @@ pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
 pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
     visit.caller.acting()?;
     let name = visit.fields.text("name");
-    let (info, page) =
-        (operations::group(&visit.caller, name).await?.info, page(name, "Delete the consumer group"));
+    let info = operations::group(&visit.caller, name).await?.info;
+    let page = page(name, "Delete the consumer group");
     if !info.members.is_empty() {
         return Ok(page.fixed(busy(info.members.len())));
     }
+
     let partitions = text::counted(wide(info.partitions.len()), "partition");
     let warning = format!(
         "This deletes the committed offsets for {partitions}. Consumers with this group id then start where their \

@@ -20,12 +20,14 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let GroupLags { mut groups, complete } = lags?;
     let matches = widgets::matcher(visit);
     groups.retain(|group| matches(&group.name));
+
     // An unknown lag may be the highest.
     match visit.fields.text("sort") {
         "records" => groups.sort_by_key(|group| Reverse(group.records.unwrap_or(u64::MAX))),
         "seconds" => groups.sort_by_key(|group| Reverse(group.seconds.unwrap_or(u64::MAX))),
         _ => {}
     }
+
     let pager = Pager::new(visit, "page", groups.len(), ROWS);
     let rows = html! {
         @for GroupLag { name, state, members, records, seconds, trend, .. } in pager.of(&groups) {
@@ -39,6 +41,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
+
     let columns = [
         Text("Consumer group"),
         Text("State"),
@@ -47,6 +50,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         Sorted("Lag in time", "seconds", visit),
         Text("Trend of the lag"),
     ];
+
     let blank =
         if complete { "There is no consumer group that you may see." } else { "No consumer group is known." };
     let list = html! {
@@ -72,6 +76,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         ("Trend of the lag", lag.map_or_else(unknown, |lag| plots::trend(&lag.trend))),
         ("Coordinator", known(lag, |lag| widgets::node(lag.coordinator))),
     ]);
+
     let actions = html! {
         a.button href=(link("reset-group", &[("name", name)])) { "Reset offsets" }
         a.button.danger href=(link("delete-group", &[("name", name)])) { "Delete" }
@@ -97,6 +102,7 @@ fn members(visit: &Visit, info: &ConsumerGroupInfo) -> Markup {
             }
         }
     };
+
     let assignor =
         if info.assignor.is_empty() { String::new() } else { format!("Assignor: {}", info.assignor) };
     html! {
@@ -115,6 +121,7 @@ fn partitions(visit: &Visit, GroupDetail { info, lag, channels }: &GroupDetail) 
     if visit.fields.text("sort") == "records" {
         all.sort_by_key(|(.., lag)| Reverse(lag.and_then(|lag| lag.records).unwrap_or(u64::MAX)));
     }
+
     let pager = Pager::new(visit, "page", all.len(), ROWS);
     let rows = html! {
         @for (channel, one, lag) in pager.of(&all) {
@@ -139,6 +146,7 @@ fn partitions(visit: &Visit, GroupDetail { info, lag, channels }: &GroupDetail) 
             }
         }
     };
+
     let columns = [
         Text("Channel"),
         Number("Partition"),
@@ -148,6 +156,7 @@ fn partitions(visit: &Visit, GroupDetail { info, lag, channels }: &GroupDetail) 
         Number("Lag in time"),
         Text("Member"),
     ];
+
     html! {
         (section("Partitions", "A committed offset links to the next records that the group reads."))
         (pager.table("Partitions", &columns, &rows, "The group reads no partition that you may see."))

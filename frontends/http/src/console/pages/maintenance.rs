@@ -114,6 +114,7 @@ fn transfers(visit: &Visit, health: &Health, names: &Names) -> Markup {
             }
         }
     };
+
     html! {
         (section("In progress", "A node receives a damaged range again, or a whole replica."))
         (pager.table("Repairs and copies", &["What", "From", "To", "Progress"].map(Text), &rows, "No node reports a repair or a copy."))
@@ -136,6 +137,7 @@ fn behind(visit: &Visit, health: &Health) -> Markup {
             }
         }
     };
+
     html! {
         (section("Replicas that lack records", "A raft group replicates the logs of some partitions."))
         (pager.table("Raft groups", &["Raft group", "State", "Leader", "Behind"].map(Text), &rows, "All voters have all records."))
@@ -158,6 +160,7 @@ fn damaged(visit: &Visit, health: &Health, names: &Names) -> Markup {
             }
         }
     };
+
     html! {
         (section("Damaged ranges", "A node cannot read these offsets. It repairs them from another replica."))
         (pager.table("Damaged ranges", &["Log", "Node", "Offsets"].map(Text), &rows, "No node reports damage."))
@@ -177,6 +180,7 @@ pub(super) async fn backups(visit: &Visit) -> Result<Page, Problem> {
             html! { (section("Backups", "")) p.card.blank { "Unknown. " (prose(&problem.message)) } }
         }
     };
+
     Ok(Page::new("Backups")
         .fixed(widgets::heading(&[], "Backups and drills", &html! {}))
         .live("silent", silent_nodes(&health))
@@ -210,6 +214,7 @@ fn archive(health: &Health) -> Markup {
             }
         }
     };
+
     let columns = [
         Text("Node"),
         Text("Uploads"),
@@ -217,6 +222,7 @@ fn archive(health: &Health) -> Markup {
         Text("Last drill"),
         Text("Store"),
     ];
+
     let blank = "No node reports an archive, so the records are only on the nodes. To get one, run `tidelog cluster config set archive.url=URL`.";
     html! {
         (section("Archive", "In a drill, a node restores a segment from the archive and compares it."))
@@ -244,6 +250,7 @@ fn stored_backups(visit: &Visit, Backups { url, backups, omitted }: &Backups) ->
             }
         }
     };
+
     let columns = [
         Text("Backup"),
         Text("State"),
@@ -252,6 +259,7 @@ fn stored_backups(visit: &Visit, Backups { url, backups, omitted }: &Backups) ->
         Number("Channels"),
         Number("Offsets"),
     ];
+
     html! {
         (section("Backups", "`tidelog backup` takes one. `tidelog backup list` also checks that its segments are there."))
         (pager.table("Backups", &columns, &rows, if url.is_some() { "The store has no backup." } else { "Backups need an archive." }))

@@ -25,6 +25,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
+
     let blank =
         "There is no mirror. `tidelog mirror create` copies the topics of a Kafka or of another tidelog.";
     Ok(widgets::page(&[], "Mirrors", &html! {})
@@ -94,6 +95,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
+
     let problems = html! {
         @if !mirror.problems.is_empty() {
             (section("Problems", "")) (table("Problems", &["Code", "Cause and next step"].map(Text), &rows, ""))
@@ -117,6 +119,7 @@ fn facts(mirror: &MirrorStatus) -> Markup {
             ("Topics and groups copied", ago(mirror.synced_at)),
         ]);
     }
+
     if mirror.channels.iter().any(|channel| channel.promotion.is_some()) {
         facts.push(("Source watched", ago(mirror.watched_at)));
     }
@@ -140,6 +143,7 @@ fn channels(visit: &Visit, mirror: &MirrorStatus) -> Markup {
             }
         }
     };
+
     html! {
         (section("Channels", "The worst state comes first. The source hides topics that the mirror's user may not see."))
         (pager.table("Channels", &columns("Channel", "Partitions"), &rows, "The mirror has no channel yet."))
@@ -191,7 +195,8 @@ pub(super) async fn pause_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn pause(visit: &Visit) -> Result<Outcome, Problem> {
-    let (name, paused) = (visit.fields.text("name"), visit.fields.text("change") == "Pause");
+    let name = visit.fields.text("name");
+    let paused = visit.fields.text("change") == "Pause";
     operations::pause_mirror(&visit.caller, name.to_owned(), paused).await?;
     let done = if paused { "mirror-paused" } else { "mirror-resumed" };
     Ok(Outcome::Go(link("mirror", &[("name", name), ("done", done)])))

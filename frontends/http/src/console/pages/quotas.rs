@@ -11,7 +11,8 @@ use crate::operations;
 use crate::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
-    let (mut quotas, matches) = (operations::quotas(&visit.caller).await?, widgets::matcher(visit));
+    let mut quotas = operations::quotas(&visit.caller).await?;
+    let matches = widgets::matcher(visit);
     quotas.retain(|(entity, _)| matches(&entity.to_string()));
     let actions = html! { a.button href=(link("set-quota", &[])) { "Add a quota" } };
     Ok(widgets::page(&[("Users and permissions", link("access", &[]))], "Quotas", &actions)
@@ -87,17 +88,20 @@ pub(super) async fn set_form(visit: &Visit) -> Result<Page, Problem> {
         };
         return form_page(visit, "Add a quota", &fields, Button::Primary("Add the quota"));
     }
+
     let rates = operations::quota(&visit.caller, &entity).await?;
     let fields = html! { (hidden_entity(visit)) (rate_fields(visit, rates)) };
     form_page(visit, &format!("Change the quota of {entity}"), &fields, Button::Primary("Change the quota"))
 }
 
 pub(super) async fn set(visit: &Visit) -> Result<Outcome, Problem> {
-    let (chosen, new) = (chosen(visit), entity(visit, ["new_user", "new_client_id"]));
+    let chosen = chosen(visit);
+    let new = entity(visit, ["new_user", "new_client_id"]);
     // Otherwise the form for a new quota would remove a rate that it does not show.
     if operations::quotas(&visit.caller).await?.iter().any(|(known, _)| *known == new) {
         return Err(Problem::malformed("this quota exists: change it in the list"));
     }
+
     let rate = |direction: Direction| visit.fields.optional::<u64>(direction.key());
     let rates = Rates { produce: rate(Direction::Produce)?, consume: rate(Direction::Consume)? };
     operations::set_quota(&visit.caller, if chosen == Entity::default() { new } else { chosen }, rates)

@@ -62,6 +62,7 @@ fn asked(visit: &Visit) -> Result<Search, Problem> {
             return Err(Problem::malformed("`until` must be an age or a time"));
         }
     };
+
     let filter = RecordFilter {
         since: None,
         until,
@@ -71,6 +72,7 @@ fn asked(visit: &Visit) -> Result<Search, Problem> {
         uncommitted: visit.fields.text("isolation") == "uncommitted",
         raw: visit.fields.text("format") == "bytes",
     };
+
     let usual = if filter.tests_contents() && !is_tail { ResetTo::Earliest } else { ResetTo::Latest };
     let partition = visit.fields.optional("partition")?.map(Partition);
     let mut search = Search {
@@ -80,6 +82,7 @@ fn asked(visit: &Visit) -> Result<Search, Problem> {
         record_bytes_max: LISTED_BYTES_MAX,
         ..Search::of(Generation::ZERO)
     };
+
     match typed("from")?.unwrap_or(usual) {
         ResetTo::Earliest => {}
         ResetTo::Latest => search.backward = true,
@@ -107,12 +110,14 @@ fn unavailable(page: &SearchPage) -> Option<Problem> {
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
-    let (channel, is_tail) = (visit.fields.text("name"), given(visit, "follow").is_some());
+    let channel = visit.fields.text("name");
+    let is_tail = given(visit, "follow").is_some();
     let token = given(visit, "at").filter(|_| !is_tail);
     let mut search = operations::begin_search(&visit.caller, channel, asked(visit)?, token).await?;
     if given(visit, "stopped").is_some() {
         search.count = 0;
     }
+
     let page = operations::search(&visit.caller, &search).await?;
     let blank = match (page.is_complete(), token) {
         _ if is_tail => "Waiting for records.",
@@ -121,6 +126,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         (true, None) if search.filter.tests_contents() => "No record matches.",
         (true, None) => "There are no records here.",
     };
+
     let cursor = is_tail.then(|| {
         following(search.clone()).token(visit.caller.origin(), &SearchPosition::at(page.ends.iter().copied()))
     });
@@ -137,6 +143,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
+
     let anew =
         |follow, from| visit.link_with(&[("follow", follow), ("from", from), ("at", ""), ("stopped", "")]);
     let actions = html! {
@@ -174,7 +181,8 @@ fn choices(visit: &Visit, is_tail: bool) -> Markup {
 
 /// Says how far the search is, and links to its next page.
 fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
-    let (SearchPosition { examined, unread, .. }, filter) = (&page.position, &search.filter);
+    let SearchPosition { examined, unread, .. } = &page.position;
+    let filter = &search.filter;
     // An age would mean another time on the next page.
     let fixed = |name, time: Option<TimestampMs>| {
         time.map_or_else(
@@ -182,11 +190,10 @@ fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
             |time| text::formatted(time, "%Y-%m-%d %H:%M:%S%.3f"),
         )
     };
-    let (from, until, at) = (
-        fixed("from", filter.since),
-        fixed("until", filter.until),
-        search.token(visit.caller.origin(), &page.position),
-    );
+
+    let from = fixed("from", filter.since);
+    let until = fixed("until", filter.until);
+    let at = search.token(visit.caller.origin(), &page.position);
     let next = |stopped: &str| {
         visit.link_with(&[("from", &from), ("until", &until), ("at", &at), ("stopped", stopped)])
     };
@@ -195,6 +202,7 @@ fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
     let is_plain = !is_search && !search.backward && search.partition.is_some();
     let first =
         page.records.first().map(|found| found.record.offset.get()).filter(|first| is_plain && *first > 0);
+
     html! {
         div.pager {
             p {
@@ -252,6 +260,7 @@ fn row(visit: &Visit, generation: Generation, found: &FoundRecord, detail: Detai
         .chain(place)
         .collect();
     let unshown = record.header_count.saturating_sub(wide(record.headers.len().min(detail.headers)));
+
     html! {
         li {
             div {
@@ -275,8 +284,10 @@ fn row(visit: &Visit, generation: Generation, found: &FoundRecord, detail: Detai
 }
 
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
-    let (fields, name) = (&visit.fields, visit.fields.text("name"));
-    let (partition, offset) = (Partition(fields.number("partition")?), Offset(fields.number("offset")?));
+    let fields = &visit.fields;
+    let name = visit.fields.text("name");
+    let partition = Partition(fields.number("partition")?);
+    let offset = Offset(fields.number("offset")?);
     let generation = fields.optional("generation")?.map(Generation);
     let broker = visit.caller.acting()?;
     let generation = operations::find_channel(&broker, name, generation).await?.generation;
@@ -291,6 +302,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         record_bytes_max: 4 << 20,
         ..Search::of(generation)
     };
+
     let page = operations::search(&visit.caller, &search).await?;
     let record = page.records.first().filter(|found| found.record.offset == offset);
     let missing = || Problem::missing(format!("record at offset {offset} of partition {partition}"));
@@ -339,12 +351,14 @@ impl<'a> Tail<'a> {
         let search = match &mut self.search {
             Some(search) => search,
             empty => {
-                let (channel, search) = (visit.fields.text("name"), following(asked(visit)?));
+                let channel = visit.fields.text("name");
+                let search = following(asked(visit)?);
                 empty.insert(
                     operations::begin_search(&visit.caller, channel, search, given(visit, "at")).await?,
                 )
             }
         };
+
         let mut page = operations::search(&visit.caller, search).await?;
         let skipped = if page.left > BEHIND_MAX { page.left } else { 0 };
         for (number, end) in (0..).zip(&page.ends) {
@@ -352,6 +366,7 @@ impl<'a> Tail<'a> {
                 page.position.advance(Partition(number), end);
             }
         }
+
         let rows = html! {
             @if skipped > 0 { li.gap { "Skipped " (text::counted(skipped, "offset")) " that arrived too fast." } }
             @for found in page.records.iter().rev() { (row(visit, search.generation, found, IN_LIST)) }

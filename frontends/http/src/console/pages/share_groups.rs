@@ -66,6 +66,7 @@ pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: Qu
     let matches = widgets::matcher(visit);
     subscriptions.retain(|one| matches(&one.group));
     subscriptions.sort_by_key(|one| one.stuck.is_empty());
+
     let pager = Pager::new(visit, "shares", subscriptions.len(), ROWS);
     let rows = html! {
         @for one in pager.of(&subscriptions) {
@@ -77,6 +78,7 @@ pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: Qu
             }
         }
     };
+
     let columns = columns(&[Text("Share group"), Text("Channel")], &[Text("State"), Number("Dead letters")]);
     html! {
         (section("Share groups", "The unfinished records of their work queues."))
@@ -108,6 +110,7 @@ fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Markup {
             }
         }
     };
+
     let columns = columns(
         &[Text("Channel")],
         &[Text("State"), Number("Dead letters"), Number("Given up"), Number("Removed"), Number("Skipped")],
@@ -140,7 +143,8 @@ fn troubles(
 }
 
 fn queues(visit: &Visit, all: &[NamedQueue]) -> Markup {
-    let (pager, now) = (Pager::new(visit, "page", all.len(), ROWS), text::now());
+    let pager = Pager::new(visit, "page", all.len(), ROWS);
+    let now = text::now();
     let rows = html! {
         @for NamedQueue { channel, log, state } in pager.of(all) {
             tr data-key=(log) {
@@ -161,6 +165,7 @@ fn queues(visit: &Visit, all: &[NamedQueue]) -> Markup {
             }
         }
     };
+
     let columns = columns(&[Text("Channel"), Number("Partition"), Number("Start")], &[Text("Trouble")]);
     html! {
         (section("Queues", "The start links to the oldest unfinished record."))
@@ -197,6 +202,7 @@ fn settings(all: Option<&[SettingInfo]>) -> Markup {
             }
         }
     };
+
     let blank = "Settings need the permission `describe-configs`.";
     html! {
         (section("Settings", "`tidelog group configure` changes them."))

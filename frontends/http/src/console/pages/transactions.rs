@@ -26,6 +26,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         Number("Open for"),
         Text("Held by"),
     ];
+
     let blank =
         if complete { "No partition has an open transaction." } else { "No open transaction is known." };
     let list = html! {
@@ -39,7 +40,8 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 }
 
 fn row(channel: &str, open: &OpenRecords) -> Markup {
-    let (partition, stable) = (open.log.partition.to_string(), open.last_stable_offset.get());
+    let partition = open.log.partition.to_string();
+    let stable = open.last_stable_offset.get();
     let from = stable.to_string();
     let records =
         [("name", channel), ("partition", &partition), ("from", &from), ("isolation", "uncommitted")];
@@ -72,12 +74,11 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         ("Producer", html! { (summary.producer.id) span.faint { " · epoch " (summary.producer.epoch) } }),
         ("Home", html! { "group " (summary.coordinator) }),
     ]);
+
     let logs: Vec<_> =
         logs.iter().filter_map(|log| Some((channels.get(&log.generation)?.as_str(), log))).collect();
-    let (of_logs, of_groups) = (
-        Pager::new(visit, "page", logs.len(), ROWS),
-        Pager::new(visit, "groups", consumer_groups.len(), ROWS),
-    );
+    let of_logs = Pager::new(visit, "page", logs.len(), ROWS);
+    let of_groups = Pager::new(visit, "groups", consumer_groups.len(), ROWS);
     let partitions = html! {
         @for (channel, log) in of_logs.of(&logs) {
             tr data-key=(log) {
@@ -86,6 +87,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
+
     let groups = html! {
         @for name in of_groups.of(&consumer_groups) {
             tr data-key=(name) { th.name scope="row" { a href=(link("group", &[("name", name)])) { (contents::name(name)) } } }
@@ -97,6 +99,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         (section("Consumer groups", ""))
         (of_groups.table("Consumer groups", &[Text("Consumer group")], &groups, "It has no consumer group that you may see."))
     };
+
     Ok(widgets::page(&[("Transactions", link("transactions", &[]))], id, &html! {})
         .live("facts", facts)
         .live("parts", parts))

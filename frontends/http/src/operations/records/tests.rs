@@ -42,7 +42,8 @@ fn offsets(page: &RecordPage) -> Vec<u64> {
 /// A compressed batch of equal records, which have `bytes` in their key, their value, and each of three headers.
 fn large(records: usize, bytes: usize) -> Bytes {
     let limits = BuilderLimits { batch_bytes_max: 16 << 20, ..BuilderLimits::default() };
-    let (mut builder, text) = (BatchBuilder::new(Codec::Lz4, limits), vec![b'x'; bytes]);
+    let mut builder = BatchBuilder::new(Codec::Lz4, limits);
+    let text = vec![b'x'; bytes];
     for _ in 0..records {
         let headers = [(&b"name"[..], Some(&text[..])); 3];
         assert_eq!(builder.push(TimestampMs(0), Some(&text), Some(&text), &headers).unwrap(), Pushed::Taken);
@@ -57,6 +58,7 @@ async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
     for values in [["a0", "b1", "a2"], ["b3", "a4", "b5"]] {
         broker.call(Request::Produce { log }, batch_of(&values)).await.unwrap();
     }
+
     let from = |offset| PageFrom::Offset(Offset(offset));
     let first = page(&broker, log, from(1), 3, None).await;
     assert_eq!((offsets(&first), first.next, first.high_watermark), (vec![1, 2, 3], Offset(4), Offset(6)));
@@ -64,6 +66,7 @@ async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
     assert_eq!(offsets(&page(&broker, log, PageFrom::Newest, 2, None).await), [4, 5]);
     assert_eq!(offsets(&page(&broker, log, PageFrom::Time(TimestampMs(0)), 1, None).await), [0]);
     assert_eq!(page(&broker, log, PageFrom::Time(TimestampMs(1)), 1, None).await.from, Offset(6));
+
     let found = page(&broker, log, from(0), 10, Some("a")).await;
     assert_eq!((offsets(&found), found.next), (vec![0, 2, 4], Offset(6)));
 
@@ -82,6 +85,7 @@ async fn large_records_are_shortened_and_a_search_ends_early() {
     for _ in 0..3 {
         broker.call(Request::Produce { log }, batch.clone()).await.unwrap();
     }
+
     let start = PageFrom::Offset(Offset(0));
     let found = page(&broker, log, start, 20, None).await;
     let bytes = found.records.iter().flat_map(|record| {
@@ -89,6 +93,7 @@ async fn large_records_are_shortened_and_a_search_ends_early() {
         headers.chain(&record.key).chain(&record.value).map(|excerpt| excerpt.bytes.len())
     });
     assert!(bytes.sum::<usize>() <= 3 << 19);
+
     let last = &found.records[19];
     assert_eq!((last.value.as_ref().unwrap().length, last.header_count), (100_000, 3));
     let one = page(&broker, log, start, 1, None).await;

@@ -29,6 +29,7 @@ pub(super) async fn answer(
             Ok(None) => dead(),
             Err(error_code) => DescribedGroup { error_code, ..DescribedGroup::default() },
         };
+
         let is_asked = request.include_authorized_operations && described.error_code == ErrorCode::NONE;
         let authorized_operations = authorized::on_group(broker, &group_id, is_asked);
         response.groups.push(DescribedGroup { group_id, authorized_operations, ..described });

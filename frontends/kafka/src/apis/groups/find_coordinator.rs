@@ -30,6 +30,7 @@ pub(super) fn answer(
         }
         None => failed(key, ErrorCode::COORDINATOR_NOT_AVAILABLE),
     };
+
     let find = |key: &String| match request.key_type {
         KEY_GROUP => match broker.consumer_groups().coordinator_of(key) {
             Ok(node) => found(key, node),
@@ -43,6 +44,7 @@ pub(super) fn answer(
         },
         _ => failed(key, ErrorCode::INVALID_REQUEST),
     };
+
     if version >= FIND_MANY {
         // Each key once. Clients ask again for the rest.
         let keys: BTreeSet<&String> = request.coordinator_keys.iter().collect();
@@ -51,6 +53,7 @@ pub(super) fn answer(
         let coordinators = keys.iter().take(COORDINATORS_MAX).map(|key| find(key)).chain(rest).collect();
         return FindCoordinatorResponse { coordinators, ..FindCoordinatorResponse::default() };
     }
+
     let Coordinator { node_id, host, port, error_code, error_message, .. } = find(&request.key);
     FindCoordinatorResponse {
         error_code,

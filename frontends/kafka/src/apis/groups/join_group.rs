@@ -20,6 +20,7 @@ pub(super) async fn answer(
     if version == 0 {
         request.rebalance_timeout_ms = request.session_timeout_ms;
     }
+
     let options = JoinOptions { id_required: version >= ID_REQUIRED, may_skip: version >= MAY_SKIP };
     let mut response = groups.join(request, options, client).await;
     response.protocol_name.take_if(|_| version >= NULL_PROTOCOL && response.error_code != ErrorCode::NONE);

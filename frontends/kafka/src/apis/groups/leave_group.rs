@@ -20,6 +20,7 @@ pub(super) async fn answer(
         let left = groups.leave(&request.group_id, &[member]).await;
         return only(code(left.and_then(|results| results.into_iter().collect())));
     }
+
     let results = match groups.leave(&request.group_id, &request.members).await {
         Ok(results) => results,
         Err(error_code) => return only(error_code),

@@ -31,6 +31,7 @@ pub(super) async fn answer(
         let OffsetFetchResponseGroup { topics, error_code, .. } = found.unwrap_or_default();
         return OffsetFetchResponse { topics, error_code, ..OffsetFetchResponse::default() };
     }
+
     // Each group once. Otherwise a small request could have an answer of any size.
     let asked: BTreeMap<_, _> = many.into_iter().map(|group| (group.group_id.clone(), group)).collect();
     let groups = fetch(groups, asked.into_values().collect(), require_stable).await;
@@ -45,6 +46,7 @@ async fn fetch(
     if require_stable {
         return groups.fetch_stable_offsets(asked).await;
     }
+
     let mut found = Vec::with_capacity(asked.len());
     for group in asked {
         found.push(groups.fetch_offsets(group).await);

@@ -76,6 +76,7 @@ fn requests() -> Vec<(i16, Request, Operation, Option<Operation>)> {
         subscribed_topic_names: Some(vec![name()]),
         ..Default::default()
     };
+
     let describe_consumers =
         ConsumerGroupDescribeRequest { group_ids: vec![billing()], ..Default::default() };
     let describe = DescribeGroupsRequest { groups: vec![billing()], ..Default::default() };
@@ -120,8 +121,10 @@ async fn each_request_needs_its_operations_on_the_group_and_on_the_topic() {
                 change_access(&own, AccessRequest::Allow(rule)).await;
             }
         }
+
         let client = |user: &str| own.serve_as(Principal::User(format!("{user}-{}", granted.name())));
-        let (member, reader) = (client("member"), client("reader"));
+        let member = client("member");
+        let reader = client("reader");
         let is_granted = |needed: Operation| needed.is_in(&[granted].into());
         for (version, request, on_group, on_topic) in requests() {
             let text = answer(&member, version, &request).await;
@@ -134,11 +137,13 @@ async fn each_request_needs_its_operations_on_the_group_and_on_the_topic() {
             assert_eq!(text.contains(&no_topic), is_denied, "{granted:?}: {request:?}: {text}");
             assert!(!text.contains(&no_group), "{granted:?}: {request:?}: {text}");
         }
+
         // Lists leave out what the client may not see.
         commit(&own).await;
         let groups = Request::ListGroups(ListGroupsRequest::default());
         let text = answer(&member, 5, &groups).await;
         assert_eq!(text.contains("billing"), is_granted(Operation::Describe), "{granted:?}: {text}");
+
         let everything = OffsetFetchRequest { group_id: billing(), topics: None, ..Default::default() };
         let text = answer(&reader, 7, &Request::OffsetFetch(everything)).await;
         assert_eq!(text.contains("orders"), is_granted(Operation::Describe), "{granted:?}: {text}");
@@ -159,6 +164,7 @@ async fn a_repeated_partition_is_answered_once() {
     };
     let request = OffsetFetchRequest { groups: vec![group; 3], ..OffsetFetchRequest::default() };
     let groups = offset_fetch::answer(broker.consumer_groups(), 8, request).await.groups;
+
     assert_eq!((groups.len(), groups[0].topics.len(), groups[0].topics[0].partitions.len()), (1, 1, 1));
     assert_eq!(groups[0].topics[0].partitions[0].committed_offset, 5);
     let groups = vec!["billing".to_owned(); 1_000];
@@ -191,6 +197,7 @@ async fn one_request_finds_a_limited_number_of_coordinators() {
         let request = FindCoordinatorRequest { coordinator_keys, ..FindCoordinatorRequest::default() };
         find_coordinator::answer(&broker, 4, &request, address).coordinators
     };
+
     assert_eq!((find(vec!["billing".to_owned(); 5_000]).len(), looks.take()), (1, 1));
     let found = find((0..1_500).map(|number| format!("group-{number}")).collect());
     let later = found.iter().filter(|found| found.error_code == ErrorCode::COORDINATOR_NOT_AVAILABLE);

@@ -34,19 +34,23 @@ pub(super) async fn describe(broker: &Broker, request: DescribeAclsRequest) -> D
         operation: request.operation,
         permission_type: request.permission_type,
     };
+
     let rules = match rules(broker).await.and_then(|rules| bindings::check_filter(&filter).map(|()| rules)) {
         Ok(rules) => rules,
         Err(refused) => return errors::refusal!(DescribeAclsResponse, refused),
     };
     let mut found: BTreeMap<Pattern, Vec<AclDescription>> = BTreeMap::new();
+
     for shown in rules.into_iter().map(Shown::of) {
         for operation in shown.matching(&filter) {
-            let (principal, host) = (shown.principal.clone(), shown.host.clone());
+            let principal = shown.principal.clone();
+            let host = shown.host.clone();
             let described =
                 AclDescription { principal, host, operation, permission_type: shown.permission_type };
             found.entry(shown.pattern.clone()).or_default().push(described);
         }
     }
+
     let resources = found.into_iter().map(|(Pattern { resource_type, name, pattern_type }, acls)| {
         DescribeAclsResource { resource_type, resource_name: name, pattern_type, acls }
     });
@@ -70,6 +74,7 @@ async fn create_all(broker: &Broker, creations: &[AclCreation]) -> Result<Vec<Re
     let mut results = vec![Ok(()); creations.len()];
     let (denials, others): (Vec<_>, Vec<_>) =
         creations.iter().enumerate().partition(|(_, binding)| binding.permission_type == DENY);
+
     for (place, binding) in denials.into_iter().chain(others) {
         let result = match bindings::rule(binding) {
             Ok(rule) if exists(&rule) => Ok(()),
@@ -101,6 +106,7 @@ async fn delete_all(
     let mut changes = Changes::begin(broker, Operation::Alter)?;
     let mut left: Vec<Shown> = rules(broker).await?.into_iter().map(Shown::of).collect();
     left.sort_by_key(|shown| shown.rule.effect);
+
     let mut results = Vec::with_capacity(filters.len());
     for filter in filters {
         results.push(match bindings::check_filter(filter) {
@@ -113,6 +119,7 @@ async fn delete_all(
         // Each filter goes through all rules.
         tokio::task::yield_now().await;
     }
+
     // The client wants such an operation to end. An answer without a match would say that nothing allows it.
     for (filter, result) in
         filters.iter().zip(&mut results).filter(|(_, result)| result.error_code == ErrorCode::NONE)
@@ -139,6 +146,7 @@ async fn withdraw(
         if numbers.is_empty() {
             continue;
         }
+
         let operations = numbers.iter().copied().filter_map(bindings::operations).flatten().collect();
         let withdrawn = Acl { operations, ..shown.rule.clone() };
         shown.rule.operations.retain(|operation| !withdrawn.operations.contains(operation));

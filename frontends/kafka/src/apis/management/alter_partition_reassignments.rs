@@ -45,6 +45,7 @@ pub(in crate::apis) async fn answer(
         };
         responses.push(response(topic, results));
     }
+
     let (error_code, error_message) = errors::fields(begun.map(drop));
     AlterPartitionReassignmentsResponse {
         allow_replication_factor_change,
@@ -141,11 +142,13 @@ impl Rules<'_> {
             usize::try_from(index).ok().and_then(|index| topic.partitions.get(index)).ok_or_else(unknown)?;
         let Some(replicas) = &asked.replicas else { return Err(self.refuse_cancellation(topic, index)) };
         let wanted: BTreeSet<i32> = replicas.iter().copied().collect();
+
         if wanted.is_empty() || wanted.len() != replicas.len() || !wanted.is_subset(&self.nodes) {
             return Err(refusal(
                 "a list of replicas must have one or more nodes of the cluster, and each only once",
             ));
         }
+
         let present: BTreeSet<i32> = partition.replicas.iter().copied().map(number_of).collect();
         if !wanted.is_subset(&present) && !wanted.is_superset(&present) {
             return Err(refusal(&format!(
@@ -153,6 +156,7 @@ impl Rules<'_> {
                  change their number"
             )));
         }
+
         // While a replica moves, Metadata lists both of its nodes. A tool that sends this list back asks for no change.
         let repeats_move = wanted == present && present.len().is_multiple_of(2);
         if repeats_move || u32::try_from(wanted.len()) == Ok(topic.replicas) {
@@ -163,6 +167,7 @@ impl Rules<'_> {
                 format!("the topic has {} replicas, and the request allows no other number", topic.replicas);
             return Err((ErrorCode::INVALID_REPLICATION_FACTOR, message));
         }
+
         let number = i16::try_from(wanted.len()).unwrap_or(i16::MAX);
         let raised = create_topics::check_replicas(number, self.nodes.len(), self.settings)?;
         Ok(raised.map_or(AUTO_COPIES, |count| count | 1))

@@ -43,6 +43,7 @@ impl Shown {
             Principal::Client(name) => format!("Client:{name}"),
             Principal::Role(name) => format!("Role:{name}"),
         };
+
         let Resource { kind, name } = &rule.resource;
         let (resource_type, name) = match kind {
             ResourceKind::Channel => (TOPIC, name.as_str()),
@@ -50,6 +51,7 @@ impl Shown {
             ResourceKind::Transaction => (TRANSACTIONAL_ID, name.as_str()),
             ResourceKind::Cluster => (CLUSTER, CLUSTER_NAME),
         };
+
         let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
         let (name, pattern_type) = prefix.map_or((name, LITERAL), |prefix| (prefix, PREFIXED));
         Self {
@@ -66,6 +68,7 @@ impl Shown {
         if !self.matches_but_for_operation(filter) {
             return Vec::new();
         }
+
         let mut operations = match self.has_all() {
             true => vec![ALL],
             false => self.rule.operations.iter().copied().map(number).collect(),
@@ -93,6 +96,7 @@ impl Shown {
             (MATCH, Some(wanted)) => wanted == name || name == WILDCARD,
             (_, wanted) => is(wanted, name),
         };
+
         has_name
             && [ANY, *resource_type].contains(&filter.resource_type_filter)
             && [ANY, MATCH, *pattern_type].contains(&filter.pattern_type_filter)
@@ -109,6 +113,7 @@ pub(super) fn check_filter(filter: &DeleteAclsFilter) -> Result<(), Refused> {
     if parts.iter().all(|part| *part >= ANY) {
         return Ok(());
     }
+
     let message =
         "the filter has an unknown type of resource, type of pattern, operation or type of permission";
     Err((ErrorCode::INVALID_REQUEST, message.to_owned()))
@@ -122,7 +127,8 @@ pub(super) fn rule(binding: &AclCreation) -> Result<Acl, Refused> {
             DENY => Effect::Deny,
             _ => return Err("its type of permission is only for filters: use ALLOW or DENY"),
         };
-        let (principal, resource) = (principal(&binding.principal)?, resource(binding)?);
+        let principal = principal(&binding.principal)?;
+        let resource = resource(binding)?;
         let operations = operations(binding.operation).ok_or(
             "its operation is not ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS or \
              ALTER_CONFIGS: leave it out. An idempotent producer needs only WRITE on a topic",

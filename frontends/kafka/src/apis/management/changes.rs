@@ -35,6 +35,7 @@ impl<'a> Changes<'a> {
         if let Some(ended) = &self.ended {
             return Err(ended.clone());
         }
+
         let Err(reply) = self.broker.call(change, Bytes::new()).await else { return Ok(()) };
         if reply.retry != Retry::Never {
             let message =

@@ -49,9 +49,11 @@ pub(super) async fn describe(
     for user in request.users.into_iter().flatten() {
         *asked.entry(user.name).or_default() += 1;
     }
+
     if asked.is_empty() {
         asked.extend(users.keys().map(|name| (name.clone(), 1)));
     }
+
     let results = asked.into_iter().map(|(user, count)| {
         let found = match users.get(&user) {
             _ if count > 1 => {
@@ -60,6 +62,7 @@ pub(super) async fn describe(
             None => Err((ErrorCode::RESOURCE_NOT_FOUND, "there is no such user")),
             Some(mechanisms) => Ok(mechanisms),
         };
+
         let credential_infos =
             found.into_iter().flatten().map(|(hash, iterations)| info(*hash, *iterations)).collect();
         let (error_code, error_message) =
@@ -85,14 +88,17 @@ pub(super) async fn alter(
     for deletion in request.deletions {
         wanted.entry(deletion.name).or_default().push((deletion.mechanism, None));
     }
+
     for upsertion in request.upsertions {
         wanted.entry(upsertion.name.clone()).or_default().push((upsertion.mechanism, Some(upsertion)));
     }
+
     let mut begun = match Changes::begin(broker, Operation::Alter) {
         Ok(changes) => users(broker).await.map(|users| (changes, users)),
         Err(refused) => Err(refused),
     };
     let mut results = Vec::with_capacity(wanted.len());
+
     for (user, wanted) in wanted {
         let result = match &mut begun {
             Ok((changes, users)) => match change(users, &user, wanted) {
@@ -113,6 +119,7 @@ fn change(users: &Users, name: &str, wanted: Vec<Wanted>) -> Result<AccessReques
         let problem = "the name must have 1 to 128 visible ASCII characters without `,` and `*`";
         return Err(refused(ErrorCode::UNACCEPTABLE_CREDENTIAL, problem));
     }
+
     let mut changes = KeysChanges { sha256: KeysChange::Keep, sha512: KeysChange::Keep };
     for (mechanism, password) in wanted {
         let (hash, change) = match mechanism {
@@ -144,7 +151,8 @@ fn change(users: &Users, name: &str, wanted: Vec<Wanted>) -> Result<AccessReques
 fn keys(hash: ScramHash, password: &ScramCredentialUpsertion) -> Result<ScramKeys, Refused> {
     let ScramCredentialUpsertion { iterations, salt, salted_password, .. } = password;
     let allowed = u32::try_from(*iterations).ok().filter(|found| ITERATIONS.contains(found));
-    let (salted, expected) = (&salted_password.0, hash.digest(&[]).len());
+    let salted = &salted_password.0;
+    let expected = hash.digest(&[]).len();
     let problem = match allowed.and_then(NonZeroU32::new) {
         None => format!(
             "the password has {iterations} iterations: use {} to {}",

@@ -37,6 +37,7 @@ async fn describe(
         let message = format!("only partition 0 of `{TOPIC}` has a quorum");
         return Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
     }
+
     // Clients retry after this error.
     let no_leader =
         || (ErrorCode::NOT_LEADER_OR_FOLLOWER, "the meta group has no leader with a majority".to_owned());
@@ -47,6 +48,7 @@ async fn describe(
     let has_replica = |node| node == leader || group.peers.iter().any(|peer| peer.node == node);
     let nodes = members.nodes.iter().filter(|member| has_replica(member.info.node));
     let partitions = vec![partition(leader, group, &members.nodes)];
+
     Ok(DescribeQuorumResponse {
         topics: vec![QuorumTopic { topic_name: TOPIC.to_owned(), partitions }],
         nodes: nodes.filter_map(address).collect(),
@@ -65,11 +67,13 @@ fn partition(leader: NodeId, group: &GroupInfo, members: &[MemberNode]) -> Quoru
             ..Default::default()
         }
     };
+
     let peers = |are_learners| {
         let peers =
             group.peers.iter().filter(|peer| peer.replica != group.replica && peer.learner == are_learners);
         peers.map(|peer| replica(peer.node, peer.match_index)).collect::<Vec<_>>()
     };
+
     // The leader sends entries while it writes them. So followers may have one that is not yet on its disk.
     let last =
         group.peers.iter().map(|peer| peer.match_index).fold(group.last.max(group.committed), RaftIndex::max);

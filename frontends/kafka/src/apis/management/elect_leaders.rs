@@ -32,17 +32,20 @@ pub(super) async fn answer(broker: &Broker, request: ElectLeadersRequest) -> Ele
         Err(refused) => return failed(topic_partitions.unwrap_or_default(), &refused),
     };
     let asked = topic_partitions.unwrap_or_else(|| all(&topics));
+
     if election_type == UNCLEAN {
         let message = "E2232 an unclean election would lose acknowledged records, and was not begun: start the \
                        missing nodes, or see `tidelog doctor`";
         return response(asked, |_, _| Some(Err((ErrorCode::POLICY_VIOLATION, message.to_owned()))));
     }
+
     let group_of =
         |topic: &str, partition: i32| Some(topics.get(topic)?.get(usize::try_from(partition).ok()?)?.group);
     let mut groups = BTreeSet::new();
     for ElectLeadersTopic { topic, partitions } in &asked {
         groups.extend(partitions.iter().filter_map(|partition| group_of(topic, *partition)));
     }
+
     let within = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(TIME_MAX);
     let elections = match broker.cluster().elect_preferred(groups, within).await {
         Ok(elections) => elections,

@@ -37,6 +37,7 @@ pub(super) async fn list(
     if !members.current {
         return Err((ErrorCode::NOT_CONTROLLER, "the meta group has no leader with a majority".to_owned()));
     }
+
     let moves: BTreeMap<_, _> =
         members.groups.iter().filter_map(|group| Some((group.group, moving(group)?))).collect();
     let staying: BTreeMap<_, _> = members.groups.iter().map(|group| (group.group, staying(group))).collect();
@@ -46,6 +47,7 @@ pub(super) async fn list(
             .flat_map(|topic| topic.partition_indexes.iter().map(move |index| (topic.name.as_str(), *index)))
             .collect()
     });
+
     let topics = topics.iter().filter_map(|(name, groups)| {
         let is_asked = |index| asked.as_ref().is_none_or(|asked| asked.contains(&(name.as_str(), index)));
         let partitions = (0..).zip(groups).filter_map(|(partition_index, partition)| {
@@ -67,10 +69,12 @@ fn staying(group: &MemberGroup) -> OngoingPartitionReassignment {
 
 /// The move of each partition of `group`, if it has one. A node whose replica is replaced counts as added.
 pub(super) fn moving(group: &MemberGroup) -> Option<OngoingPartitionReassignment> {
-    let (mut staying, mut adding, mut removing) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut staying = BTreeSet::new();
+    let mut adding = BTreeSet::new();
+    let mut removing = BTreeSet::new();
     for wanted in &group.wanted {
-        let (votes, learns) =
-            (group.voters.contains(&wanted.replica), group.learners.contains(&wanted.replica));
+        let votes = group.voters.contains(&wanted.replica);
+        let learns = group.learners.contains(&wanted.replica);
         let nodes = match wanted.want {
             Want::Gone => &mut removing,
             Want::Voter if votes => &mut staying,
@@ -79,6 +83,7 @@ pub(super) fn moving(group: &MemberGroup) -> Option<OngoingPartitionReassignment
         };
         nodes.insert(number_of(wanted.node));
     }
+
     let target: BTreeSet<i32> = staying.union(&adding).copied().collect();
     let removing_replicas: Vec<i32> = removing.difference(&target).copied().collect();
     (!adding.is_empty() || !removing_replicas.is_empty()).then(|| OngoingPartitionReassignment {

@@ -68,12 +68,14 @@ fn filter(request: &DescribeClientQuotasRequest) -> Result<Filter<'_>, Refused> 
         if ![USER, CLIENT_ID, IP].contains(&kind) {
             return Err(unknown_type(kind));
         }
+
         let wanted = match (component.match_type, &component._match) {
             (EXACT, Some(name)) => Some(Name::Named(name.clone())),
             (DEFAULT, None) => Some(Name::Default),
             (ANY, None) => None,
             _ => return Err(refused("a filter must ask for one name, for the default, or for any name")),
         };
+
         if filter.insert(kind, wanted).is_some() {
             return Err(refused(&format!("the filter has the entity type `{kind}` twice")));
         }
@@ -138,6 +140,7 @@ fn change(alteration: &QuotaAlteration) -> Result<QuotaChange, Refused> {
             return Err(refused(&format!("the entity has the type `{entity_type}` twice")));
         }
     }
+
     for QuotaOperation { key, value, remove } in &alteration.ops {
         let rate = match Direction::ALL.into_iter().find(|direction| direction.key() == key.as_str()) {
             Some(Direction::Produce) => &mut change.produce,

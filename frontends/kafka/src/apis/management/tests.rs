@@ -81,6 +81,7 @@ async fn a_binding_becomes_the_same_rule_or_is_refused() {
         (binding(12, CLUSTER, LITERAL, "kafka-cluster"), "idempotent"),
         (binding(ANY, TOPIC, LITERAL, "orders"), "operation"),
     ];
+
     let kept = [
         (of("User:ANONYMOUS"), acl("anonymous", "read", "channel:orders")),
         (binding(11, CLUSTER, LITERAL, "kafka-cluster"), acl("user:alice", "alter-configs", "cluster")),
@@ -92,6 +93,7 @@ async fn a_binding_becomes_the_same_rule_or_is_refused() {
             acl("user:alice", "write", "transaction:shop-*"),
         ),
     ];
+
     // Waits until the new cluster takes changes.
     change_access(&broker, AccessRequest::Allow(kept[0].1.clone())).await;
     let creations = refused.iter().map(|(binding, _)| binding).chain(kept.iter().map(|(binding, _)| binding));
@@ -103,6 +105,7 @@ async fn a_binding_becomes_the_same_rule_or_is_refused() {
             "{word}: {result:?}"
         );
     }
+
     assert_eq!(results[refused.len()..], vec![AclCreationResult::default(); kept.len()]);
     assert_eq!(broker.access().rules().await.unwrap(), kept.clone().map(|(_, rule)| rule));
     let shown = describe(&broker, filter(ANY, None, ANY)).await.resources;
@@ -124,7 +127,9 @@ async fn filters_select_what_they_select_in_kafka() {
     for resource in ["channel:*", "channel:ord*", "channel:orders", "channel:orders*", "channel:orders-*"] {
         change_access(&broker, AccessRequest::Allow(acl("user:alice", "read", resource))).await;
     }
-    let (all, orders) = (|| filter(ANY, None, ANY), Some("orders"));
+
+    let all = || filter(ANY, None, ANY);
+    let orders = Some("orders");
     for (filter, expected) in [
         (all(), "* ord.. orders orders.. orders-.."),
         (filter(ANY, orders, READ), "orders orders.."),
@@ -154,26 +159,31 @@ async fn a_deletion_names_what_it_removed_and_what_still_allows_the_operation() 
     for rule in [acl("user:alice", "read,write", "channel:orders"), everything.clone()] {
         change_access(&broker, AccessRequest::Allow(rule)).await;
     }
+
     let results = async |filters| -> Vec<Vec<(i8, ErrorCode)>> {
         let results = delete(&broker, filters).await.into_iter();
         results
             .map(|result| result.matching_acls.iter().map(|one| (one.operation, one.error_code)).collect())
             .collect()
     };
-    let (done, kept) = (ErrorCode::NONE, ErrorCode::INVALID_REQUEST);
+
+    let done = ErrorCode::NONE;
+    let kept = ErrorCode::INVALID_REQUEST;
     let found = results(vec![filter(ANY, None, READ); 2]).await;
     assert_eq!(found, [vec![(READ, done), (ALL, kept)], vec![]]);
     assert_eq!(
         broker.access().rules().await.unwrap(),
         [acl("user:alice", "write", "channel:orders"), everything]
     );
+
     let found = results(vec![filter(ANY, None, WRITE), filter(ANY, None, ALL)]).await;
     assert_eq!(found, [[(WRITE, done)], [(ALL, done)]]);
     assert_eq!(broker.access().rules().await.unwrap(), []);
 }
 
 fn password(mechanism: i8, iterations: i32, salt: &'static str, bytes: usize) -> ScramCredentialUpsertion {
-    let (name, salted_password) = ("alice".to_owned(), Secret(vec![1; bytes].into()));
+    let name = "alice".to_owned();
+    let salted_password = Secret(vec![1; bytes].into());
     ScramCredentialUpsertion { name, mechanism, iterations, salt: salt.into(), salted_password }
 }
 
@@ -193,6 +203,7 @@ async fn each_mechanism_has_its_own_password_within_the_limits_of_kafka() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     change_access(&broker, AccessRequest::Allow(acl("user:alice", "read", "channel:orders"))).await;
+
     let described = async || {
         let users = Some(vec![ScramUserName { name: "alice".to_owned() }]);
         let found = credentials::describe(&broker, DescribeUserScramCredentialsRequest { users })
@@ -202,6 +213,7 @@ async fn each_mechanism_has_its_own_password_within_the_limits_of_kafka() {
         let infos = found.credential_infos.iter().map(|info| (info.mechanism, info.iterations));
         (found.error_code, infos.collect::<Vec<_>>())
     };
+
     let good = || password(1, 4096, SALT, 32);
     for (second, expected) in [
         (password(2, 4095, SALT, 64), ErrorCode::UNACCEPTABLE_CREDENTIAL),
@@ -281,10 +293,14 @@ async fn quotas_are_set_filtered_and_removed_and_a_refused_change_sets_nothing()
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     set_quota(&broker, "ann", Rates { produce: Some(3), consume: None }).await;
-    let (ann, anybody, shop) = (("user", Some("ann")), ("user", None), ("client-id", Some("shop")));
+
+    let ann = ("user", Some("ann"));
+    let anybody = ("user", None);
+    let shop = ("client-id", Some("shop"));
     for (entity, rate) in [(vec![shop], 1.0), (vec![anybody], 2.0), (vec![shop, ann], 4.0)] {
         assert_eq!(alter_quota(&broker, &entity, &[(PRODUCE, Some(rate))], false).await, ErrorCode::NONE);
     }
+
     let set = (PRODUCE, Some(9.0));
     assert_eq!(alter_quota(&broker, &[ann], &[set], true).await, ErrorCode::NONE);
     for (entity, ops) in [
@@ -373,12 +389,14 @@ fn a_replica_moves_until_its_group_has_the_wanted_members() {
             node: NodeId(*node),
             want: *want,
         });
-        let (voters, learners) = (voters.iter().copied().map(ReplicaId).collect(), vec![ReplicaId(2)]);
+        let voters = voters.iter().copied().map(ReplicaId).collect();
+        let learners = vec![ReplicaId(2)];
         let group =
             MemberGroup { group: GroupId(1), leader: None, wanted: wanted.collect(), voters, learners };
         let found = list_partition_reassignments::moving(&group)?;
         Some([found.replicas, found.adding_replicas, found.removing_replicas])
     };
+
     assert_eq!(moving(&[(5, Want::Voter), (6, Want::Voter), (7, Want::Learner)], &[0, 1]), None);
     let moved = moving(&[(5, Want::Gone), (6, Want::Voter), (7, Want::Voter)], &[0, 1]);
     assert_eq!(moved, Some([vec![6, 7, 5], vec![7], vec![5]]));
@@ -392,6 +410,7 @@ async fn a_request_that_only_validates_is_refused_beyond_the_share_of_partitions
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     change_access(&own, AccessRequest::Allow(acl("user:eve", "create,alter", "channel:*"))).await;
+
     let eve = own.serve_as(Principal::User("eve".to_owned()));
     let topic = |number, partitions| NewChannel {
         name: format!("topic-{number}"),
@@ -399,6 +418,7 @@ async fn a_request_that_only_validates_is_refused_beyond_the_share_of_partitions
         replicas: None,
         segment_bytes: None,
     };
+
     let check = |count| {
         let topics: Vec<_> =
             (0..count).map(|number| (topic(number, 3_750), NewSettings::default())).collect();
@@ -412,6 +432,7 @@ async fn a_request_that_only_validates_is_refused_beyond_the_share_of_partitions
         topics.push(CreatePartitionsTopic { name: new.name.clone(), count: 20_000, assignments: None });
         eve.channels().create_channel(new).await.unwrap();
     }
+
     let request = CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: true };
     let refused = create_partitions::answer(&eve, request).await.results.remove(1).error_message;
     assert!(refused.unwrap().contains("its share of the cluster is 37500"));

@@ -53,6 +53,7 @@ pub(in crate::apis) async fn answer(
             if has_failed && partitions.values().all(|found| found.acquired_records.is_empty()) {
                 client.broker().effects().sleep(ERROR_PAUSE).await;
             }
+
             response.acquisition_lock_timeout_ms = millis(lock);
             response.node_endpoints =
                 endpoints(client, partitions.values().map(|found| &found.current_leader));
@@ -63,7 +64,8 @@ pub(in crate::apis) async fn answer(
         }
         Err((error_code, message)) => {
             client.broker().effects().sleep(ERROR_PAUSE).await;
-            (response.error_code, response.error_message) = (error_code, Some(message));
+            response.error_code = error_code;
+            response.error_message = Some(message);
         }
     }
     (response, Some(budget))
@@ -75,7 +77,8 @@ async fn fetch(
     request: &ShareFetchRequest,
     budget: &mut ResponseBudget,
 ) -> Result<(Duration, Partitions), Refused> {
-    let (broker, epoch) = (client.broker(), request.share_session_epoch);
+    let broker = client.broker();
+    let epoch = request.share_session_epoch;
     let (group, member, lock) = member(broker, &request.group_id, &request.member_id)?;
     let session = if epoch == OPEN {
         open(client, group, member, &request.topics)?
@@ -83,6 +86,7 @@ async fn fetch(
         client.shared.share_sessions.resume(broker, group, member, epoch)?
     };
     let mut partitions = named(&request.topics);
+
     update(&session, &partitions, request)?;
     let mut pending = broker.queues().pending();
     let acknowledging = begin(broker, group, &session.worker, &request.topics, &mut pending);
@@ -94,9 +98,11 @@ async fn fetch(
             wait: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)),
             asks_in_turn: version < RECORD_LIMIT_FROM || request.share_acquire_mode == RECORD_LIMIT,
         };
+
         let logs = logs_of(broker, &session.partitions(), &mut partitions);
         // Already before the wait, during which other connections could repeat the work.
         limit_failures(&session, &partitions);
+
         let all: Vec<LogId> = logs.keys().copied().collect();
         let mut has_closed = client.has_closed.subscribe();
         let taken = tokio::select! {
@@ -105,6 +111,7 @@ async fn fetch(
             _ = has_closed.wait_for(|has_closed| *has_closed) => Ok(TakenRecords::default()),
             taken = broker.queues().take(group, &session.worker, &all, limits, pending, budget) => taken,
         };
+
         let failed = |error: BrokerError| all.iter().map(|log| (*log, Err(error.clone()))).collect();
         for (log, result) in taken.map_or_else(failed, |taken| taken.logs) {
             if let Some(place) = logs.get(&log) {
@@ -115,6 +122,7 @@ async fn fetch(
     } else {
         drop(pending);
     }
+
     end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
         session.worker.close();
@@ -126,8 +134,9 @@ pub(super) async fn acknowledge(
     client: &Client,
     request: ShareAcknowledgeRequest,
 ) -> ShareAcknowledgeResponse {
-    let (broker, epoch, mut partitions) =
-        (client.broker(), request.share_session_epoch, named(&request.topics));
+    let broker = client.broker();
+    let epoch = request.share_session_epoch;
+    let mut partitions = named(&request.topics);
     let resumed = member(broker, &request.group_id, &request.member_id).and_then(|(group, member, lock)| {
         Ok((group, lock, client.shared.share_sessions.resume(broker, group, member, epoch)?))
     });
@@ -137,10 +146,12 @@ pub(super) async fn acknowledge(
     };
     let acknowledging =
         begin(broker, group, &session.worker, &request.topics, &mut broker.queues().pending());
+
     end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
         session.worker.close();
     }
+
     let node_endpoints = endpoints(client, partitions.values().map(|found| &found.current_leader));
     let result = |found: ShareFetchPartitionResponse| ShareAcknowledgePartitionResponse {
         partition_index: found.partition_index,
@@ -148,6 +159,7 @@ pub(super) async fn acknowledge(
         error_message: found.acknowledge_error_message,
         current_leader: found.current_leader,
     };
+
     let topic = |(topic_id, found): (_, Vec<_>)| ShareAcknowledgeTopicResponse {
         topic_id,
         partitions: found.into_iter().map(result).collect(),
@@ -226,6 +238,7 @@ fn open(
             "the first request of a session has no acknowledgements".to_owned(),
         ));
     }
+
     let session = client
         .shared
         .share_sessions
@@ -275,6 +288,7 @@ fn begin(
                 .extend(&one.acknowledgement_batches);
         }
     }
+
     let begin = |(place, batches): (TopicPartition, Vec<_>)| {
         let log = broker.channels().find_log(ChannelRef::Uuid(place.0), place.1, Operation::Read);
         let sent = log.clone().and_then(|log| {
@@ -290,8 +304,8 @@ async fn end(broker: &Broker, acknowledging: Acknowledging, partitions: &mut Par
     for (place, log, result) in acknowledging {
         if let Err(error) = result.await {
             let found = entry(partitions, place);
-            (found.acknowledge_error_code, found.acknowledge_error_message) =
-                (of_queue(&error), Some(error.to_string()));
+            found.acknowledge_error_code = of_queue(&error);
+            found.acknowledge_error_message = Some(error.to_string());
             found.current_leader = leader_hint(broker, log, &error);
         }
     }
@@ -312,6 +326,7 @@ fn ranges(batches: &[&AcknowledgementBatch]) -> Result<Vec<Acknowledgement>, Bro
         4 => Ok(AcknowledgeType::Renew),
         _ => Err(invalid()),
     };
+
     let mut ranges = Vec::new();
     for AcknowledgementBatch { first_offset, last_offset, acknowledge_types: types } in batches {
         let (first, last) =
@@ -346,10 +361,12 @@ fn note(
                 last_offset: offset(range.last.get()),
                 delivery_count: i16::try_from(range.deliveries).unwrap_or(i16::MAX),
             });
-            (found.acquired_records, found.records) = (acquired.collect(), Batches(taken.batches));
+            found.acquired_records = acquired.collect();
+            found.records = Batches(taken.batches);
         }
         Err(error) => {
-            (found.error_code, found.error_message) = (of_queue(&error), Some(error.to_string()));
+            found.error_code = of_queue(&error);
+            found.error_message = Some(error.to_string());
             found.current_leader = leader_hint(broker, log, &error);
         }
     }

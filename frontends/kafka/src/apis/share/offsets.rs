@@ -22,7 +22,8 @@ pub(super) async fn describe(
     broker: &Broker,
     request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
-    let (mut response, mut seen) = (DescribeShareGroupOffsetsResponse::default(), BTreeSet::new());
+    let mut response = DescribeShareGroupOffsetsResponse::default();
+    let mut seen = BTreeSet::new();
     // Each group once. Otherwise a small request could have an answer of any size.
     for ShareOffsetsGroup { group_id, topics } in
         request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone()))
@@ -56,6 +57,7 @@ fn describe_topics(
             partitions: (0..i32::try_from(count).ok()?).collect(),
         })
     };
+
     let topics =
         topics.unwrap_or_else(|| info.iter().flat_map(|info| &info.channels).filter_map(all).collect());
     let describe = |ShareOffsetsTopic { topic_name, partitions }| {
@@ -66,15 +68,17 @@ fn describe_topics(
             match channel.as_ref().map_err(Clone::clone).and_then(|channel| channel.log(partition_index)) {
                 Ok(log) if unknown.contains(&log) => found.error_code = ErrorCode::LEADER_NOT_AVAILABLE,
                 Ok(log) => queues.get(&log).into_iter().for_each(|queue| {
-                    (found.start_offset, found.lag) = (offset(queue.start.get()), offset(queue.unfinished()));
+                    found.start_offset = offset(queue.start.get());
+                    found.lag = offset(queue.unfinished());
                 }),
                 Err(error @ BrokerError::Denied { .. }) => found.error_code = of_any(&error),
                 Err(_) => {}
             }
             found
         };
-        let (topic_id, partitions) =
-            (topic_id(broker, &topic_name), partitions.into_iter().map(partition).collect());
+
+        let topic_id = topic_id(broker, &topic_name);
+        let partitions = partitions.into_iter().map(partition).collect();
         ShareOffsetsTopicResponse { topic_name, topic_id, partitions }
     };
     topics.into_iter().map(describe).collect()
@@ -85,7 +89,8 @@ pub(super) async fn alter(
     request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
     broker.catch_up_catalogue().await;
-    let (mut starts, mut responses) = (Vec::new(), Vec::new());
+    let mut starts = Vec::new();
+    let mut responses = Vec::new();
     for asked in request.topics {
         let channel = broker.channels().find_channel(ChannelRef::Name(&asked.topic_name), Operation::Read);
         let partitions = asked.partitions.iter().map(|one| {
@@ -99,20 +104,25 @@ pub(super) async fn alter(
             let noted =
                 start.map(|start| starts.push(start)).map_err(|error| (of_any(&error), error.to_string()));
             let (error_code, error_message) = errors::fields(noted);
+
             AlterShareOffsetsPartitionResponse {
                 partition_index: one.partition_index,
                 error_code,
                 error_message,
             }
         });
-        let (partitions, topic_id) = (partitions.collect(), topic_id(broker, &asked.topic_name));
+
+        let partitions = partitions.collect();
+        let topic_id = topic_id(broker, &asked.topic_name);
         responses.push(AlterShareOffsetsTopicResponse { topic_name: asked.topic_name, topic_id, partitions });
     }
+
     let reset =
         broker.queues().reset(&request.group_id, starts).await.map_err(|error| of_share_group(&error));
     if reset.is_err() {
         responses.clear();
     }
+
     let (error_code, error_message) = errors::fields(reset);
     AlterShareGroupOffsetsResponse {
         error_code,
@@ -126,7 +136,8 @@ pub(super) async fn delete(
     broker: &Broker,
     request: DeleteShareGroupOffsetsRequest,
 ) -> DeleteShareGroupOffsetsResponse {
-    let (mut responses, group) = (Vec::new(), &request.group_id);
+    let mut responses = Vec::new();
+    let group = &request.group_id;
     let failed = |refused: Refused| errors::refusal!(DeleteShareGroupOffsetsResponse, refused);
     let existed = broker.catch_up_catalogue().await && broker.queues().exists(group);
     for topic_name in request.topics.into_iter().map(|topic| topic.topic_name).collect::<BTreeSet<_>>() {
@@ -141,8 +152,9 @@ pub(super) async fn delete(
             Err(refused) if refused.0 == ErrorCode::TOPIC_AUTHORIZATION_FAILED => Err(refused),
             Err(refused) => return failed(refused),
         };
-        let ((error_code, error_message), topic_id) =
-            (errors::fields(deleted), topic_id(broker, &topic_name));
+
+        let (error_code, error_message) = errors::fields(deleted);
+        let topic_id = topic_id(broker, &topic_name);
         responses.push(DeleteShareOffsetsTopicResponse { topic_name, topic_id, error_code, error_message });
     }
     DeleteShareGroupOffsetsResponse { responses, ..DeleteShareGroupOffsetsResponse::default() }

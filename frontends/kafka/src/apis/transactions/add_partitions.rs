@@ -25,6 +25,7 @@ pub(super) async fn answer(
             ErrorCode::OPERATION_NOT_ATTEMPTED
         }
     };
+
     let topics =
         request.v3_and_below_topics.into_iter().map(|AddPartitionsToTxnTopic { name, partitions }| {
             let result = |partition_index| AddPartitionsToTxnPartitionResult {
@@ -51,9 +52,10 @@ async fn add(
     knows: Knows,
     request: &AddPartitionsToTxnRequest,
 ) -> Result<(), Failed> {
-    let (id, all) =
-        (&request.v3_and_below_transactional_id, |error| Failed::All(errors::of_coordinator(&error, knows)));
+    let id = &request.v3_and_below_transactional_id;
+    let all = |error| Failed::All(errors::of_coordinator(&error, knows));
     broker.check(Operation::Write, ResourceKind::Transaction, id).map_err(all)?;
+
     let mut logs = find(broker, knows, &request.v3_and_below_topics);
     if logs.iter().any(Result::is_err) {
         // The client may have created the topic a moment ago, and librdkafka aborts after such an error.
@@ -62,6 +64,7 @@ async fn add(
         }
         logs = find(broker, knows, &request.v3_and_below_topics);
     }
+
     let Ok(found) = logs.iter().copied().collect::<Result<Vec<LogId>, _>>() else {
         return Err(Failed::Each(logs.into_iter().map(Result::err).collect()));
     };

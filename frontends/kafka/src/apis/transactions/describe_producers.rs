@@ -17,6 +17,7 @@ pub(super) async fn answer(broker: &Broker, request: DescribeProducersRequest) -
     for topic in request.topics {
         asked.entry(topic.name).or_default().extend(topic.partition_indexes);
     }
+
     let mut response = DescribeProducersResponse::default();
     for (name, indexes) in asked {
         let mut partitions = Vec::with_capacity(indexes.len());

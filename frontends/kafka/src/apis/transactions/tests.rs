@@ -11,9 +11,14 @@ async fn transact(
     client: &Broker,
     ProducerEpoch { id, epoch: producer_epoch }: ProducerEpoch,
 ) -> Vec<ErrorCode> {
-    let (shop, orders, billing) = (|| "shop".to_owned(), || "orders".to_owned(), || "billing".to_owned());
-    let (session, producer_id, mut codes) = (TransactionSession::default(), id.get(), Vec::new());
+    let shop = || "shop".to_owned();
+    let orders = || "orders".to_owned();
+    let billing = || "billing".to_owned();
+    let session = TransactionSession::default();
+    let producer_id = id.get();
+    let mut codes = Vec::new();
     let partitions = vec![TxnOffsetCommitRequestPartition::default()];
+
     for request in [
         Request::AddPartitionsToTxn(AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: shop(),
@@ -65,6 +70,7 @@ async fn a_producer_needs_permissions_for_its_id_its_topics_and_its_groups() {
     let own = node.broker(LIMITS);
     let new = NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
     own.channels().create_channel(new).await.unwrap();
+
     let mut catalogue = node.handle().watch_catalogue();
     drop(
         tokio::time::timeout(TIMEOUT, catalogue.wait_for(|now| now.has_transactions()))
@@ -72,10 +78,14 @@ async fn a_producer_needs_permissions_for_its_id_its_topics_and_its_groups() {
             .unwrap()
             .unwrap(),
     );
+
     let producer = own.transactions().init("shop", 60_000, None).await.unwrap();
     let client = own.serve_as(Principal::User("alice".to_owned()));
-    let (good, id) = (ErrorCode::NONE, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    let (topic, group) = (ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::GROUP_AUTHORIZATION_FAILED);
+    let good = ErrorCode::NONE;
+    let id = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+    let topic = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+    let group = ErrorCode::GROUP_AUTHORIZATION_FAILED;
+
     for (operation, resource, expected) in [
         ("describe", "transaction:shop", [id, id, id, id]),
         ("write", "transaction:shop", [topic, group, group, ErrorCode::INVALID_TXN_STATE]),

@@ -105,6 +105,7 @@ async fn select(
             && (request.duration_filter < 0 || one.opened.is_some_and(|opened| opened.get() < opened_before))
     };
     let mut selected = Vec::new();
+
     for one in all {
         if !is_wanted(&one) {
             continue;
@@ -116,7 +117,9 @@ async fn select(
                 continue;
             }
         }
-        let (producer_id, transaction_state) = (one.producer.id.get(), state(one.status).to_owned());
+
+        let producer_id = one.producer.id.get();
+        let transaction_state = state(one.status).to_owned();
         selected.push(ListedTransaction { transactional_id: one.id, producer_id, transaction_state });
     }
     Ok(selected)

@@ -46,6 +46,7 @@ fn version_1_is_read_beside_an_empty_version_2_and_below_the_root_of_its_mount()
                   46 36 0:42 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
     let mut files = vec![("memory/inner/memory.limit_in_bytes", UNLIMITED)];
     assert_eq!(bytes(groups, mounts, &files), RAM);
+
     files.push(("memory/memory.limit_in_bytes", "7000\n"));
     assert_eq!(bytes(groups, mounts, &files), 7000);
     files.push(("memory/inner/memory.stat", "cache 5\nhierarchical_memory_limit 6000\n"));

@@ -118,6 +118,7 @@ impl RequestBudget {
             state.grant(self.bytes);
             place
         };
+
         let claim = Claim { budget: Arc::clone(self), owner, bytes, place };
         drop(wait.await);
         claim
@@ -143,8 +144,10 @@ impl RequestBudget {
 impl State {
     /// Serves waiting requests in order, as far as a budget of `total` bytes allows.
     fn grant(&mut self, total: usize) {
-        (self.is_full, self.are_readers_full) = (false, false);
+        self.is_full = false;
+        self.are_readers_full = false;
         self.at_limit.clear();
+
         let mut granted = Vec::new();
         for (place, Waiter { owner, bytes, .. }) in &self.waiting {
             let own = self.used_by.get(owner).copied().unwrap_or(0) + bytes;
@@ -159,15 +162,18 @@ impl State {
                     continue;
                 }
             }
+
             if self.used + bytes > total {
                 self.is_full = true;
                 break;
             }
+
             self.used += bytes;
             self.used_by.insert(owner.clone(), own);
             self.clock = self.clock.saturating_add(wide(bytes.div_ceil(self.waiting.len())));
             granted.push(*place);
         }
+
         for place in granted {
             self.waiting.remove(&place);
         }
@@ -262,6 +268,7 @@ impl ConnectionRequests {
         if let Ok(permit) = Arc::clone(&self.own).try_acquire_many_owned(permits) {
             return RequestShare { _of_connection: of_connection, source: Source::Own { _permit: permit } };
         }
+
         let is_small = bytes <= SMALL_BYTES_MAX;
         let owner = Owner { is_reader: !may_write, client: Arc::clone(&self.client) };
         let of_reserve = async {
@@ -270,6 +277,7 @@ impl ConnectionRequests {
             share.resize(wide(bytes)).ok()?;
             Some(Source::Reserve { _permit: permit, _share: Box::new(share) })
         };
+
         let source = tokio::select! {
             biased;
             Some(source) = of_reserve, if is_small => source,

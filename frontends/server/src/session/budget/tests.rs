@@ -65,6 +65,7 @@ async fn unread_responses_become_smaller_have_a_limit_and_never_stop_small_batch
         assert!(batch(&total, user, OWN_BYTES).is_some(), "{user}");
         assert!(response(&total, user).reserve_spare(MIB) >= OWN_BYTES, "{user}");
     }
+
     drop(unread);
     assert!(batch(&total, "bob", BATCH_BYTES_CAP).is_some());
 }
@@ -72,9 +73,11 @@ async fn unread_responses_become_smaller_have_a_limit_and_never_stop_small_batch
 /// The reason and the seconds after which the connection of a `response` of 16 MiB is closed. Its client receives one step
 /// in each `period` of seconds, but never the last one.
 async fn closed(response: ResponseBudget, period: u64) -> (Stalled, u64) {
-    let (connection, started) = (Arc::clone(&response.connection), Instant::now());
+    let connection = Arc::clone(&response.connection);
+    let started = Instant::now();
     let mut chunks = vec![Bytes::from(vec![0_u8; BATCH_BYTES_CAP])];
     drop(response.attach_to(&mut chunks));
+
     let mut stalled = Box::pin(connection.stalled(STALL, LONGEST));
     for _ in 0..200 {
         if let Ok(stalled) = timeout(Duration::from_secs(period), &mut stalled).await {
@@ -113,7 +116,8 @@ async fn an_unread_response_closes_its_connection_and_sooner_if_its_memory_is_wa
 #[tokio::test]
 async fn a_fetch_that_waits_for_more_records_learns_that_its_memory_is_wanted() {
     let total = budget_of(512);
-    let (mut polls, mut small) = (flood(&total, "shop", MIB), batch(&total, "shop", OWN_BYTES).unwrap());
+    let mut polls = flood(&total, "shop", MIB);
+    let mut small = batch(&total, "shop", OWN_BYTES).unwrap();
     let mut wanted = Box::pin(polls[0].wanted());
     assert!(wanted.as_mut().now_or_never().is_none());
     let _waiting = waiting(&total, "shop", MIB);
@@ -154,6 +158,7 @@ async fn a_smaller_batch_overtakes_but_none_starves_and_one_that_gives_up_keeps_
     let large = waiting(&total, "shop", BATCH_BYTES_CAP);
     let overtaken = (0..100).take_while(|_| batch(&total, "shop", MIB / 8).is_some()).count();
     assert!((1..100).contains(&overtaken), "{overtaken}");
+
     let granted_too_late = waiting(&total, "shop", BATCH_BYTES_CAP);
     drop(waiting(&total, "shop", BATCH_BYTES_CAP));
     drop(held);
@@ -198,6 +203,7 @@ async fn a_principal_waits_for_only_one_large_batch_of_another_one() {
             response
         })
     };
+
     let mut waiting = ["eve", "eve", "eve", "bob"].map(wait);
     assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
     let [of_eve, .., of_bob] = &mut waiting;
@@ -221,6 +227,7 @@ async fn a_principal_waits_for_only_one_large_batch_of_each_other_one() {
             response
         })
     };
+
     let mut waiting = ["eve", "mallory", "eve", "mallory", "bob"].map(wait);
     assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
     let [of_eve, of_mallory, .., of_bob] = &mut waiting;

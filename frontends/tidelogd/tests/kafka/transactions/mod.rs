@@ -27,7 +27,8 @@ async fn one_node() -> (Cluster, SocketAddr) {
 
 /// The numbers in the records of an answer. Leaves out nothing but control batches.
 fn numbers(data: &PartitionData) -> Vec<u32> {
-    let (mut bytes, mut all) = (data.records.clone().joined(), Vec::new());
+    let mut bytes = data.records.clone().joined();
+    let mut all = Vec::new();
     while let Some(batch) = AnyBatch::take_first(&mut bytes, BatchLimits::CAP).unwrap() {
         let values = Records::of(&batch).unwrap().map(|record| record.unwrap().value.unwrap());
         all.extend(values.map(|value| std::str::from_utf8(&value).unwrap().parse::<u32>().unwrap()));
@@ -75,12 +76,14 @@ async fn a_reader_of_committed_records_sees_a_commit_at_once_and_never_an_abort(
             }
             assert_eq!(producer.end(end).await, GOOD);
         }
+
         assert_eq!(producer.run.1, if id == "old" { 0 } else { 3 });
         for partition in partitions {
             assert_eq!(read(address, partition, COMMITTED).await, [0, 2], "{id}");
             assert_eq!(read(address, partition, ALL).await, [0, 1, 2], "{id}");
         }
     }
+
     let versions = ask!(Client::connect(address).await, 3, ApiVersions, ApiVersionsRequest::default());
     let feature = &versions.finalized_features[0];
     assert_eq!((feature.name.as_str(), feature.max_version_level), ("transaction.version", 2));
@@ -90,10 +93,11 @@ async fn a_reader_of_committed_records_sees_a_commit_at_once_and_never_an_abort(
 #[tokio::test(flavor = "multi_thread")]
 async fn for_such_a_reader_a_log_ends_before_its_oldest_open_transaction() {
     let (_node, address) = one_node().await;
-    let (mut first, mut second) =
-        (Producer::start(address, "a", NEW).await, Producer::start(address, "b", NEW).await);
+    let mut first = Producer::start(address, "a", NEW).await;
+    let mut second = Producer::start(address, "b", NEW).await;
     first.write(0, 0, 10).await;
     assert_eq!(first.end(COMMIT).await, GOOD);
+
     first.write(0, 0, 20).await;
     second.write(0, 0, 30).await;
     assert_eq!(second.end(COMMIT).await, GOOD);
@@ -101,6 +105,7 @@ async fn for_such_a_reader_a_log_ends_before_its_oldest_open_transaction() {
     let data = fetch_from(address, 0, 0, COMMITTED).await;
     assert_eq!((numbers(&data), data.last_stable_offset, data.high_watermark), (vec![10], 2, 5));
     assert_eq!(data.aborted_transactions, Some(Vec::new()));
+
     let behind = fetch_from(address, 0, 4, COMMITTED).await;
     assert_eq!((behind.error_code, behind.records.0.len()), (GOOD, 0));
     assert_eq!(fetch_from(address, 0, 6, COMMITTED).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
@@ -117,6 +122,7 @@ async fn a_commit_wakes_a_fetch_session() {
     let (_node, address) = one_node().await;
     let mut producer = Producer::start(address, "shop", NEW).await;
     producer.write(0, 0, 7).await;
+
     let mut consumer = Client::connect(address).await;
     let opening =
         FetchRequest { isolation_level: COMMITTED, session_epoch: 0, ..fetch(&[(0, 0, 1 << 20)], 1, 0) };
@@ -138,8 +144,8 @@ async fn a_commit_wakes_a_fetch_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn kafkas_tools_find_the_transaction_that_holds_a_partition_back() {
     let (_node, address) = one_node().await;
-    let (mut open, mut done) =
-        (Producer::start(address, "shop-1", OLD).await, Producer::start(address, "shop-2", OLD).await);
+    let mut open = Producer::start(address, "shop-1", OLD).await;
+    let mut done = Producer::start(address, "shop-2", OLD).await;
     done.write(1, 0, 0).await;
     assert_eq!(done.end(COMMIT).await, GOOD);
     open.write(1, 0, 1).await;
@@ -159,12 +165,14 @@ async fn kafkas_tools_find_the_transaction_that_holds_a_partition_back() {
         ids.sort();
         (listed.error_code, ids.join(" "), listed.unknown_state_filters.len())
     };
+
     let all = ListTransactionsRequest::default;
     let like = |pattern: &str| ListTransactionsRequest {
         transactional_id_pattern: Some(pattern.to_owned()),
         ..all()
     };
     let state_filters = vec!["CompleteCommit".to_owned(), "Asleep".to_owned()];
+
     for (request, (error_code, ids, unknown)) in [
         (all(), (GOOD, "shop-1 shop-2", 0)),
         (ListTransactionsRequest { producer_id_filters: vec![open.run.0], ..all() }, (GOOD, "shop-1", 0)),
@@ -191,6 +199,7 @@ async fn a_transaction_commits_after_the_death_of_its_coordinator() {
     let addresses: Vec<_> = (0..3).map(|node| cluster.kafka(node)).collect();
     let number_of = |address| addresses.iter().position(|known| *known == address).unwrap();
     let producer = Producer::start(addresses[0], "shop", NEW).await;
+
     for (partition, place) in (0..4).zip(0..) {
         eventually_async("an append", || async {
             let leader = leaders(addresses[0], TOPIC).await[place];
@@ -198,6 +207,7 @@ async fn a_transaction_commits_after_the_death_of_its_coordinator() {
         })
         .await;
     }
+
     let hidden = eventually_async("an answer of a follower", || async {
         let follower = (number_of(leaders(addresses[0], TOPIC).await[0]) + 1) % 3;
         let rack_id = ZONES[follower].to_owned();
@@ -216,6 +226,7 @@ async fn a_transaction_commits_after_the_death_of_its_coordinator() {
         (producer.at(next).await.end(COMMIT).await == GOOD).then_some(())
     })
     .await;
+
     for (partition, place) in (0..4).zip(0..) {
         let data = eventually_async("an answer", || async {
             let leader =

@@ -26,8 +26,8 @@ async fn committed(client: &mut Client, require_stable: bool) -> (ErrorCode, i64
 #[tokio::test(flavor = "multi_thread")]
 async fn staged_offsets_count_once_their_transaction_commits() {
     let (_node, address) = one_node().await;
-    let (mut producer, mut consumer) =
-        (Producer::start(address, "shop", OLD).await, Client::connect(address).await);
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut consumer = Client::connect(address).await;
     assert_eq!(producer.stage(5).await, ErrorCode::INVALID_TXN_STATE, "the group was not added");
     assert_eq!([producer.add_group().await, producer.stage(5).await], [GOOD; 2]);
     assert_eq!(committed(&mut consumer, false).await, (GOOD, -1));
@@ -76,8 +76,8 @@ async fn only_librdkafka_hears_of_unstable_offsets_from_a_node_that_is_not_the_c
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_plain_commit_replaces_a_staged_offset_also_if_it_changes_nothing() {
     let (_node, address) = one_node().await;
-    let (mut producer, mut consumer) =
-        (Producer::start(address, "shop", NEW).await, Client::connect(address).await);
+    let mut producer = Producer::start(address, "shop", NEW).await;
+    let mut consumer = Client::connect(address).await;
     let partitions = vec![OffsetCommitRequestPartition { committed_offset: 5, ..Default::default() }];
     let topics = vec![OffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }];
     let plain = OffsetCommitRequest { group_id: GROUP.to_owned(), topics, ..Default::default() };
@@ -101,6 +101,7 @@ async fn only_a_current_member_stages_offsets_unless_the_producer_names_none() {
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
+
     let epoch = eventually_async("a member", || async {
         let joined = ask!(Client::connect(address).await, 1, ConsumerGroupHeartbeat, join.clone());
         (joined.error_code == GOOD).then_some(joined.member_epoch)
@@ -135,6 +136,7 @@ async fn other_offsets_are_no_repetition() {
         [producer.add_group().await, producer.end(ABORT).await, producer.add_group().await],
         [GOOD; 3]
     );
+
     let mut other = producer.at(address).await;
     let late = [other.stage(5).await, other.stage(6).await];
     assert_eq!(late, [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION; 2]);
@@ -155,6 +157,7 @@ async fn late_offsets_are_refused_after_their_producer_was_forgotten() {
         let others = (0..32).map(|number| abort_as(format!("other-{round}-{number}").leak()));
         futures_util::future::join_all(others).await;
     }
+
     assert_eq!(producer.add_group().await, GOOD);
     let late = producer.at(address).await.stage(5).await;
     assert_eq!(late, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);

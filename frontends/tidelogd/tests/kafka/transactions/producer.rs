@@ -76,7 +76,8 @@ impl Producer {
     }
 
     pub(super) async fn add_group(&mut self) -> ErrorCode {
-        let (transactional_id, group_id) = (self.id.to_owned(), GROUP.to_owned());
+        let transactional_id = self.id.to_owned();
+        let group_id = GROUP.to_owned();
         let (producer_id, producer_epoch) = self.run;
         let request = AddOffsetsToTxnRequest { transactional_id, producer_id, producer_epoch, group_id };
         ask!(self.client, 3, AddOffsetsToTxn, request).error_code
@@ -104,6 +105,7 @@ impl Producer {
         if self.versions.produce < NEW.produce {
             assert_eq!(self.add(&[partition]).await, [GOOD]);
         }
+
         let code = eventually_async("an answer that is no retry", async || {
             Some(self.send(partition, sequence, number).await)
                 .filter(|code| *code != ErrorCode::NOT_ENOUGH_REPLICAS)
@@ -145,7 +147,8 @@ impl Producer {
 
     /// Ends the transaction, and continues with the epoch in the answer.
     pub(crate) async fn end(&mut self, committed: bool) -> ErrorCode {
-        let (transactional_id, (producer_id, producer_epoch)) = (self.id.to_owned(), self.run);
+        let transactional_id = self.id.to_owned();
+        let (producer_id, producer_epoch) = self.run;
         let request = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
         let ended = ask!(self.client, self.versions.end, EndTxn, request);
         if ended.producer_id >= 0 {

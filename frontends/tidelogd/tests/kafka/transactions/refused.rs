@@ -23,8 +23,8 @@ async fn ends(address: SocketAddr) -> [i64; 2] {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_outside_of_its_transaction_changes_no_log() {
     let (_node, address) = one_node().await;
-    let (mut producer, other) =
-        (Producer::start(address, "shop", OLD).await, Producer::start(address, "other", OLD).await);
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let other = Producer::start(address, "other", OLD).await;
     assert_eq!(producer.send(0, 0, 0).await, ErrorCode::INVALID_TXN_STATE, "none is open");
     producer.write(0, 0, 0).await;
 
@@ -70,12 +70,14 @@ async fn a_new_run_aborts_the_transaction_of_a_zombie_and_fences_it() {
     let mut next = Producer::start(address, "shop", OLD).await;
     assert_eq!(fetch_from(address, 0, 0, COMMITTED).await.last_stable_offset, 2, "the abort is in the log");
 
-    let (stale, fenced) = (ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::PRODUCER_FENCED);
+    let stale = ErrorCode::INVALID_PRODUCER_EPOCH;
+    let fenced = ErrorCode::PRODUCER_FENCED;
     for (versions, ended) in [(Versions { produce: 3, end: 1 }, stale), (OLD, fenced), (NEW, fenced)] {
         zombie.versions = versions;
         assert_eq!([zombie.send(0, 1, 1).await, zombie.stage(1).await], [stale; 2], "{versions:?}");
         assert_eq!([zombie.end(COMMIT).await, zombie.end(ABORT).await], [ended; 2], "{versions:?}");
     }
+
     assert_eq!([zombie.add(&[0]).await[0], zombie.add_group().await], [fenced; 2]);
     let (producer_id, producer_epoch) = zombie.run;
     let again = InitProducerIdRequest { producer_id, producer_epoch, ..init_request("shop", 1_000) };
@@ -103,6 +105,7 @@ async fn an_end_can_be_repeated_but_not_changed() {
             [producer.end(COMMIT).await, producer.end(ABORT).await],
             [ErrorCode::INVALID_TXN_STATE, first_abort]
         );
+
         producer.write(partition, 0, 0).await;
         let mut unanswered = producer.at(address).await;
         assert_eq!(producer.end(COMMIT).await, GOOD);
@@ -125,17 +128,20 @@ async fn a_commit_after_the_timeout_fails() {
         let refused = ask!(old.client, 4, InitProducerId, init_request("old", ms));
         assert_eq!(refused.error_code, ErrorCode::INVALID_TRANSACTION_TIMEOUT);
     }
+
     for (producer, partition) in [(&mut old, 0), (&mut new, 1)] {
         assert_eq!(producer.add(&[partition]).await, [GOOD]);
         // The timeout may come first.
         producer.send(partition, 0, 0).await;
     }
+
     for id in ["old", "new"] {
         eventually_async("the timeout", || async {
             (describe(address, id).await.transaction_state == "CompleteAbort").then_some(())
         })
         .await;
     }
+
     let before = ends(address).await;
     assert_eq!([old.end(COMMIT).await, new.end(COMMIT).await], [ErrorCode::PRODUCER_FENCED; 2]);
     assert_eq!(new.send(1, 1, 1).await, ErrorCode::INVALID_PRODUCER_EPOCH);
@@ -150,6 +156,7 @@ async fn late_requests_of_the_old_protocol_do_not_reach_the_next_transaction() {
     let (_node, address) = one_node().await;
     let mut abandoned = Producer::start(address, "shop", OLD).await;
     abandoned.write(0, 0, 0).await;
+
     let mut producer = abandoned.at(address).await;
     let retry = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
     assert_eq!(
@@ -185,6 +192,7 @@ async fn one_connection_of_librdkafka_need_not_repeat_its_first_batch_and_a_late
     for connection in [&mut producer, &mut abandoned] {
         assert_eq!(ask!(connection.client, 3, ApiVersions, hello.clone()).error_code, GOOD);
     }
+
     producer.write(0, 0, 0).await;
     assert_eq!((producer.end(ABORT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
     assert_eq!(producer.send(0, 1, 1).await, GOOD);
@@ -279,6 +287,7 @@ async fn a_late_batch_behind_any_refused_one_is_refused() {
         let mut producer = Producer::start(address, id, OLD).await;
         let mut abandoned = producer.at(address).await;
         assert_eq!(producer.add(&[0]).await, [GOOD]);
+
         let mut first = too_large(&producer).into_bytes().to_vec();
         first[100] ^= u8::from(refusal == ErrorCode::CORRUPT_MESSAGE);
         let acks = if refusal == ErrorCode::INVALID_REQUIRED_ACKS { 2 } else { -1 };
@@ -303,6 +312,7 @@ async fn a_late_batch_behind_one_for_an_unknown_partition_is_refused() {
     let mut producer = Producer::start(address, "shop", OLD).await;
     let mut abandoned = producer.at(address).await;
     assert_eq!(abandoned.send(9, 0, 0).await, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+
     let topics = vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 10, assignments: None }];
     let more = CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false };
     assert_eq!(ask!(producer.client, 2, CreatePartitions, more).results[0].error_code, GOOD);

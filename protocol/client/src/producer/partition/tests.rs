@@ -21,10 +21,12 @@ async fn in_flight(
     let (reporter, delivery) = Reporter::new(Arc::default());
     let record = NewRecord::value("flight 0");
     task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
+
     // Closing the queue ends the linger time.
     drop(queue);
     task.gather();
     task.close_batches().await.unwrap();
+
     let (answer, awaited) = oneshot::channel();
     let until = Instant::now() + Duration::from_secs(60);
     let link = client.cluster.link(NodeId(0), until).await.unwrap();
@@ -57,6 +59,7 @@ async fn the_first_record_fails_with_the_error_itself() {
     let (_queue, queued) = mpsc::channel(1);
     let mut task = Task::new(producer.shared.clone(), 0, LOG, queued);
     let mut deliveries = Vec::new();
+
     for value in ["first", "second"] {
         let permit = producer.buffer.clone().acquire_owned().await.unwrap();
         let (reporter, delivery) = Reporter::new(Arc::default());
@@ -64,6 +67,7 @@ async fn the_first_record_fails_with_the_error_itself() {
         task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
         deliveries.push(delivery);
     }
+
     task.fail_all(&no_node());
     for delivery in deliveries {
         let error = delivery.await.unwrap_err();
@@ -84,6 +88,7 @@ async fn an_acknowledgement_is_processed_before_a_retry() {
         append_time: TimestampMs(1),
         duplicate: false,
     };
+
     answer.send(Ok(AnswerFrame { correlation: 1, answer: Ok(produced), payload: Bytes::new() })).unwrap();
     task.rewind(Duration::ZERO).await;
     task.fail_all(&no_node());
@@ -97,7 +102,8 @@ async fn a_timeout_names_the_last_refusal() {
     let cluster = FakeCluster::start().await;
     for (is_uncertain, expected) in [(false, message), (true, ErrorCode::DiskFull.reason())] {
         let (mut task, _answer, delivery) = in_flight(&cluster).await;
-        (task.flights[0].deadline, task.flights[0].uncertain) = (Instant::now(), is_uncertain);
+        task.flights[0].deadline = Instant::now();
+        task.flights[0].uncertain = is_uncertain;
         let retry = Retry::Here { after_ms: 1_000 };
         let reply = ErrorReply::new(ErrorCode::DiskFull, &ErrorText::plain(message), retry);
 

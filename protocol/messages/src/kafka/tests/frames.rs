@@ -63,6 +63,7 @@ fn fetched_records_are_not_copied_into_the_parts_of_a_response() {
     let partitions = vec![partition.clone(), PartitionData::default(), partition];
     let responses = vec![FetchableTopicResponse { partitions, ..Default::default() }];
     let response = Response::Fetch(FetchResponse { responses, ..Default::default() });
+
     for version in ApiKey::Fetch.versions() {
         let parts = encode_response_parts(ApiKey::Fetch, version, 1, &response);
         assert_eq!(parts.iter().filter(|part| part.as_ptr() == records.as_ptr()).count(), 4);

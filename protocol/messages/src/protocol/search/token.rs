@@ -37,10 +37,12 @@ impl Search {
     pub fn token(&self, origin: Option<Incarnation>, position: &SearchPosition) -> String {
         let SearchPosition { partitions, examined, unread, lacks_leader } = position;
         let mut numbers = vec![VERSION, self.generation.get(), *examined, *unread, (*lacks_leader).into()];
-        let (mut start, mut time) = (0, 0);
+        let mut start = 0;
+        let mut time = 0;
         let kept = |rest: &Option<Remainder>| {
             rest.map(|rest| Remainder { end: rest.end.filter(|_| self.backward), ..rest })
         };
+
         for run in partitions.chunk_by(|one, other| kept(one) == kept(other)) {
             numbers.push(wide(run.len()));
             let Some(Some(rest)) = run.first() else {
@@ -52,11 +54,13 @@ impl Search {
                 NextTime::Failed => (2, None),
                 NextTime::Near(near) => (3, Some(difference(&mut time, near.get().cast_unsigned()))),
             };
+
             numbers.extend([kind, difference(&mut start, rest.start.get())]);
             numbers
                 .extend(self.backward.then(|| rest.end.map_or(u64::MAX, Offset::get).saturating_sub(start)));
             numbers.extend(near);
         }
+
         numbers.push(self.hash(origin, &numbers));
         let mut text = String::new();
         for number in numbers {
@@ -74,28 +78,37 @@ impl Search {
     /// [`SearchTokenError`]. The search is unchanged.
     pub fn resume(&mut self, origin: Option<Incarnation>, token: &str) -> Result<(), SearchTokenError> {
         let (generation, position) = self.parse(origin, token).ok_or(SearchTokenError)?;
-        (self.generation, self.position) = (generation, Some(position));
+        self.generation = generation;
+        self.position = Some(position);
         Ok(())
     }
 
     fn parse(&self, origin: Option<Incarnation>, token: &str) -> Option<(Generation, SearchPosition)> {
-        let (mut numbers, mut number, mut shift) = (Vec::new(), 0, 0);
+        let mut numbers = Vec::new();
+        let mut number = 0;
+        let mut shift = 0;
         for letter in token.bytes() {
             let digit = wide(DIGITS.iter().position(|digit| *digit == letter)?);
             number |= (digit & 31).checked_shl(shift)?;
             shift += 5;
             if digit < 32 {
                 numbers.push(number);
-                (number, shift) = (0, 0);
+                number = 0;
+                shift = 0;
             }
         }
+
         numbers.pop().filter(|hash| shift == 0 && *hash == self.hash(origin, &numbers))?;
         let (&[VERSION, generation, examined, unread, lacks_leader], runs) =
             numbers.split_first_chunk::<5>()?
         else {
             return None;
         };
-        let (mut runs, mut partitions, mut start, mut time) = (runs.iter().copied(), Vec::new(), 0, 0);
+        let mut runs = runs.iter().copied();
+        let mut partitions = Vec::new();
+        let mut start = 0;
+        let mut time = 0;
+
         while let Some(length) = runs.next() {
             let total =
                 narrow(length).checked_add(partitions.len()).filter(|total| *total <= PARTITIONS_MAX)?;
@@ -104,6 +117,7 @@ impl Search {
                 partitions.resize(total, None);
                 continue;
             }
+
             let start = sum(&mut start, runs.next()?);
             let end = if self.backward { Some(Offset(start.checked_add(runs.next()?)?)) } else { None };
             let next = match kind {
@@ -114,6 +128,7 @@ impl Search {
             };
             partitions.resize(total, Some(Remainder { start: Offset(start), end, next }));
         }
+
         Some((
             Generation(generation),
             SearchPosition { partitions, examined, unread, lacks_leader: lacks_leader > 0 },

@@ -34,6 +34,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         stored_bytes: Some(7),
         free_bytes: None,
     };
+
     let step = PlannedMove {
         group: GroupId(4),
         text: "copy".to_owned(),
@@ -43,6 +44,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         bytes_done: 10,
         under_way: true,
     };
+
     let plans = [Balanced, Moving, Settling, Measuring, Paused, Blocked].map(|state| {
         BalanceAnswer::Plan(Box::new(BalancePlan {
             state,
@@ -59,6 +61,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
             nodes: vec![load],
         }))
     });
+
     let concerns = BalanceConcerns {
         hot: vec![HotPartition { log: LOG, bytes_per_second: 9, mean_bytes_per_second: 4 }],
         stuck: vec![(GroupId(4), 60)],

@@ -26,13 +26,15 @@ pub(super) fn requests() -> Vec<Request> {
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    let (purpose, holder) = (CertificatePurpose::Kafka, "user alice".to_owned());
+    let purpose = CertificatePurpose::Kafka;
+    let holder = "user alice".to_owned();
     let status = CertificateStatus {
         node: NodeId(1),
         own: vec![OwnCertificate { purpose, id: ID, chain: vec![vec![0x30, 0]], trusted: vec![AUTHORITY] }],
         clients: vec![PeerCertificate { purpose, holder, id: ID, authority: AUTHORITY }],
         is_complete: true,
     };
+
     vec![
         Ok(Answer::Revocations { revoked: vec![(ID, revocation())], current: true }),
         Ok(Answer::Certificates(Box::new(status))),

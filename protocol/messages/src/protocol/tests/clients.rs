@@ -36,6 +36,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         software: "curl".to_owned(),
         since: TimestampMs(7),
     };
+
     let list = ConnectionList { connections: vec![connection], total: 4, unanswered: vec![NodeId(2)] };
     let part = NodeReaders {
         led: vec![Partition(1)],
@@ -44,6 +45,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         fetching: ConnectionList::default(),
         has_untracked: true,
     };
+
     vec![
         Ok(Answer::ClusterName(Some("prod".to_owned()))),
         Ok(Answer::Usage(UsageAnswer::Readers(Box::new(readers())))),

@@ -7,8 +7,8 @@ use crate::protocol::{AccessRequest, Answer, ArchivedAccess, CopyPurpose, ErrorR
 use crate::quotas::{Entity, Rates};
 
 pub(super) fn requests() -> Vec<Request> {
-    let (entity, rates) =
-        (Entity::of_texts(Some("alice"), Some("*")), Rates { produce: Some(1000), consume: None });
+    let entity = Entity::of_texts(Some("alice"), Some("*"));
+    let rates = Rates { produce: Some(1000), consume: None };
     vec![
         Request::Copy {
             log: LOG,

@@ -34,6 +34,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         deleted_channels: vec![DeletedChannel { generation: Generation(4), name: Some("d".into()) }],
         backups: vec!["e".into()],
     };
+
     let range = PlainRange { partition: Partition(1), start: Offset(5), end: Some(Offset(6)) };
     let status = KeyStatus {
         current: Some(MASTER),
@@ -43,12 +44,14 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         plain_channels: vec![PlainChannel { name: "f".into(), partitions: vec![range] }],
         plain_backups: vec!["g".into()],
     };
+
     let problems = KeyProblems {
         missing: vec![MASTER],
         reload_error: Some("h".into()),
         undecryptable: vec![(LOG, "i".into())],
         stalled_seconds: 8,
     };
+
     let all = [
         KeyAnswer::Done(MASTER),
         KeyAnswer::Working { node: NodeId(1), left: 2, waits_for: "a".into() },

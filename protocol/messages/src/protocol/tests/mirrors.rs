@@ -11,7 +11,8 @@ fn spec() -> MirrorSpec {
 }
 
 pub(super) fn requests() -> Vec<Request> {
-    let (name, topics) = (|| "m".to_owned(), || vec!["a".to_owned()]);
+    let name = || "m".to_owned();
+    let topics = || vec!["a".to_owned()];
     let job = |work| MirrorRequest::Job { name: name(), job: MirrorJob { run: 7, work } };
     let destination = || TailDestination { to: "t".to_owned(), prefix: "p".to_owned() };
     let requests = [
@@ -53,9 +54,12 @@ pub(super) fn requests() -> Vec<Request> {
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    let (state, time, end, source_end) = (CopyState::Halted, TimestampMs(5), Offset(70), Some(Offset(77)));
-    let (complete_at, problems) =
-        (Some(time), || vec![MirrorProblem::of(ErrorText::with_code(Code::new(2520), "why"))]);
+    let state = CopyState::Halted;
+    let time = TimestampMs(5);
+    let end = Offset(70);
+    let source_end = Some(Offset(77));
+    let complete_at = Some(time);
+    let problems = || vec![MirrorProblem::of(ErrorText::with_code(Code::new(2520), "why"))];
     let copies = vec![CopyInfo {
         log: LOG,
         state,
@@ -66,10 +70,12 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         source_end,
         complete_at,
     }];
+
     let logs =
         vec![PromotedLog { end: Some(end), source_end, complete_at, aborted: 1, ..Default::default() }];
     let promotion = Some(Promotion { kind: PromotionKind::Failover, time, gap: 100, logs });
-    let (name, lag) = ("a".to_owned(), MirrorLag { state, offsets: None, complete_at, ms: Some(4) });
+    let name = "a".to_owned();
+    let lag = MirrorLag { state, offsets: None, complete_at, ms: Some(4) };
     let status = MirrorStatus {
         name: "m".to_owned(),
         spec: spec(),
@@ -94,6 +100,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         }],
         problems: Vec::new(),
     };
+
     let answers = [
         MirrorAnswer::Obstacles { problems: problems(), more: 2 },
         MirrorAnswer::Quiet { seen: 7 },

@@ -23,6 +23,7 @@ pub(super) fn requests() -> Vec<Request> {
         UsageRequest::NodeUnread(vec![POSITION]),
         UsageRequest::NodeHistory,
     ];
+
     let consumers = [
         ConsumerRequest::CommitOffsets { name: name(), offsets: vec![(LOG, Offset(7))] },
         ConsumerRequest::DeleteEmpty { stored_by: GroupId(2), names: vec![name()] },
@@ -35,7 +36,8 @@ pub(super) fn requests() -> Vec<Request> {
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    let (actor, text) = (Some("user:alice".to_owned()), "acknowledged loss 3".to_owned());
+    let actor = Some("user:alice".to_owned());
+    let text = "acknowledged loss 3".to_owned();
     let event = Event { number: 8, time: TIME, node: NodeId(1), kind: EventKind::Loss, actor, text };
     let answers = [
         Answer::Health(Box::new(health())),
@@ -59,6 +61,7 @@ fn health() -> Health {
         next,
         loss: Some(3),
     };
+
     let steps = [
         NextStep::Run { command: "tidelog backup".to_owned(), effect: "effect".to_owned() },
         NextStep::Wait { until: "until".to_owned() },
@@ -88,7 +91,8 @@ fn health() -> Health {
 
 fn report() -> NodeReport {
     let ranges = vec![DamagedRange { start: Offset(2), end: Offset(4) }];
-    let (group, source) = (GroupId(2), Some(NodeId(0)));
+    let group = GroupId(2);
+    let source = Some(NodeId(0));
     let next = NextStep::Person { task: "task".to_owned() };
     NodeReport {
         node: NodeId(1),
@@ -156,7 +160,10 @@ fn usage() -> [UsageAnswer; 8] {
         seconds: Some(4),
         trend: vec![None, Some(5)],
     };
-    let (channel, committed, end) = ("flights".to_owned(), Some(Offset(7)), Some(Offset(10)));
+
+    let channel = "flights".to_owned();
+    let committed = Some(Offset(7));
+    let end = Some(Offset(10));
     let partitions =
         vec![PartitionLag { channel, partition: 1, committed, end, records: Some(3), seconds: Some(4) }];
     let sample = Sample {
@@ -170,7 +177,9 @@ fn usage() -> [UsageAnswer; 8] {
         fsync_us_p50: Some(7),
         fsync_us_p99: Some(8),
     };
-    let (generation, group) = (Generation(3), GroupId(2));
+
+    let generation = Generation(3);
+    let group = GroupId(2);
     let size = ReplicaSize { generation, group, leads: true, partitions: 4, bytes: 5, records: 6 };
     let traffic = Traffic { records_in: 1, bytes_in: 2, records_out: 3, bytes_out: 4 };
     [

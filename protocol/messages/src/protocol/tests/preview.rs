@@ -31,6 +31,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         compaction_lag_ms: Some(10),
         tombstones_ms: Some(20),
     };
+
     let preview = ChangePreview { channels: vec![channel], unlisted: 5, unknown_partitions: 3 };
     vec![
         Ok(Answer::Usage(UsageAnswer::Preview(preview))),

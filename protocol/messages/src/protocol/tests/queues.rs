@@ -15,7 +15,9 @@ fn report() -> FailureReport {
 const GAPS: LetterGaps = LetterGaps { log_start: Offset(7), end: Offset(8), reached: Some(9) };
 
 pub(super) fn requests() -> Vec<Request> {
-    let (group, channel, starts) = (|| "mail".to_owned(), || "jobs".to_owned(), || vec![(LOG, Offset(7))]);
+    let group = || "mail".to_owned();
+    let channel = || "jobs".to_owned();
+    let starts = || vec![(LOG, Offset(7))];
     let kinds = [
         AcknowledgeType::Accept,
         AcknowledgeType::Release { delay_ms: Some(5) },
@@ -23,6 +25,7 @@ pub(super) fn requests() -> Vec<Request> {
         AcknowledgeType::Renew,
         AcknowledgeType::Return,
     ];
+
     let ranges = kinds.map(|kind| Acknowledgement { first: Offset(7), last: Offset(8), kind }).into();
     let records = Acknowledgements { log: LOG, holder: 77, ranges };
     let manage = |step| QueueRequest::Manage { queue: QueueId(6), stored_by: GroupId(2), step };
@@ -87,6 +90,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         is_acknowledged: true,
         logs: vec![TakenLog { log: LOG, bytes: 0, acquired }],
     };
+
     let queue = QueueInfo {
         log: LOG,
         start: Offset(7),
@@ -109,6 +113,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         trouble: Some("why".to_owned()),
         letter_channels: vec![Generation(4)],
     };
+
     let channels = vec!["jobs".to_owned()];
     let summary = ShareGroupSummary { name: "mail".to_owned(), channels: channels.clone() };
     let info = ShareGroupInfo {
@@ -118,6 +123,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         queues: Vec::new(),
         unknown: vec![LOG],
     };
+
     let all = [
         QueueAnswer::Taken(taken),
         QueueAnswer::Listed(vec![summary]),
@@ -131,13 +137,15 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::Relinked(5),
         QueueAnswer::CheckedLetters(GAPS, vec![true, false]),
     ];
+
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
         .map(|code| Err(ErrorReply::new(code, &ErrorText::plain(""), Retry::Never)));
     all.into_iter().map(Answer::Queues).chain(usage().map(Answer::Usage)).map(Ok).chain(errors).collect()
 }
 
 fn dead_letter() -> DeadLetterInfo {
-    let (letter, written_at) = (Some((LOG, Offset(8))), Some(TimestampMs(9)));
+    let letter = Some((LOG, Offset(8)));
+    let written_at = Some(TimestampMs(9));
     DeadLetterInfo {
         offset: Offset(7),
         deliveries: 5,
@@ -169,12 +177,14 @@ fn usage() -> [UsageAnswer; 2] {
         stalled_seconds: Some(11),
         stuck: StuckCause::ALL.map(stuck).into(),
     };
+
     let subscription = SubscriptionUsage {
         group: "mail".to_owned(),
         channel: "jobs".to_owned(),
         totals: Some(totals.clone()),
         stuck: vec![stuck(StuckCause::Full)],
     };
+
     [
         UsageAnswer::Queues(QueueUsage { subscriptions: vec![subscription], complete: true }),
         UsageAnswer::NodeQueues(vec![(QueueId(4), totals)]),

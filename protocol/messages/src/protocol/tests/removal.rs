@@ -9,7 +9,9 @@ use crate::protocol::{
 };
 
 pub(super) fn requests() -> Vec<Request> {
-    let (name, channels, saved) = ("night".to_owned(), Vec::new(), Vec::new());
+    let name = "night".to_owned();
+    let channels = Vec::new();
+    let saved = Vec::new();
     let step = BackupStep { name, token: 7, channels, reads_back: true, group: GroupId::META, saved };
     vec![
         Request::Backup { step, keep_ms: Some(200) },

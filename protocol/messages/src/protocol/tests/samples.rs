@@ -42,6 +42,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::AddZone { zone: "west".to_owned() },
         Request::RemoveZone { zone: "west".to_owned() },
     ];
+
     requests.extend(channel_requests());
     requests.extend(consumers::samples::requests().map(Request::Consumers));
     requests.extend(access::samples::requests().map(Request::Access));
@@ -49,7 +50,8 @@ pub(super) fn requests() -> Vec<Request> {
 }
 
 fn creation(start: ChannelStart) -> Request {
-    let (name, segment_bytes) = ("flights".to_owned(), Some(1 << 20));
+    let name = "flights".to_owned();
+    let segment_bytes = Some(1 << 20);
     let channels = vec![NewChannel { name, partitions: 1, replicas: Some(3), segment_bytes }];
     let settings = vec![("retention.ms".to_owned(), "-1".to_owned())];
     Request::CreateChannels { channels, options: ChannelOptions { start, settings } }
@@ -252,6 +254,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
             Retry::Never,
         )),
     ];
+
     answers.extend(consumers::samples::answers().into_iter().chain(access::samples::answers()).map(Ok));
     answers.extend(backup_answers());
     answers

@@ -55,7 +55,9 @@ fn excerpt(bytes: &[u8]) -> Excerpt {
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    let (partition, start, end) = (Partition(1), Offset(3), Offset(9));
+    let partition = Partition(1);
+    let start = Offset(3);
+    let end = Offset(9);
     let found = FoundRecord {
         partition,
         record: BrowsedRecord {
@@ -69,6 +71,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         key: Some(Decoded::Failed(ErrorText::plain("m"))),
         value: Some(Decoded::Json { schema: "s".to_owned(), json: "1".to_owned() }),
     };
+
     let gap =
         SearchGap { partition, start, end, count: 2, reason: "r".to_owned(), code: Some(Code::new(2179)) };
     let page = SearchPage {
@@ -84,6 +87,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         ends: vec![Some(end)],
         has_schemas: true,
     };
+
     let items = vec![ScanItem::Record(Box::new(found)), ScanItem::Gap(gap)];
     let answers = [
         SearchAnswer::Page(Box::new(page)),
@@ -109,8 +113,8 @@ fn a_token_continues_only_its_own_search() {
     resumed.filter.key = None;
     assert_eq!(resumed.resume(None, &token), Err(SearchTokenError));
 
-    let (mut forward, idle) =
-        (Search::of(Generation(5)), SearchPosition::at(vec![Some(Offset(u64::MAX)); 50_000]));
+    let mut forward = Search::of(Generation(5));
+    let idle = SearchPosition::at(vec![Some(Offset(u64::MAX)); 50_000]);
     let token = forward.token(None, &idle);
     forward.resume(None, &token).unwrap();
     assert!(token.len() < 30 && forward.position == Some(idle), "{token}");

@@ -28,6 +28,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         revert: vec![RevertedSetting { key: "a".to_owned(), value: None }],
         current: true,
     };
+
     let passed = PassedTrial { leaves_archive: true, checked: vec![GroupId(4)] };
     let answers =
         [ConfigAnswer::Cluster(cluster), ConfigAnswer::Node(node), ConfigAnswer::Tried(Some(passed))];

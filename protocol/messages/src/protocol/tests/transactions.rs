@@ -9,7 +9,8 @@ const PRODUCER: ProducerEpoch = ProducerEpoch { id: ProducerId(9), epoch: 2 };
 const TIME: TimestampMs = TimestampMs(1_800_000_000_000);
 
 pub(super) fn requests() -> Vec<Request> {
-    let (id, group) = (|| "billing-0".to_owned(), GroupId(2));
+    let id = || "billing-0".to_owned();
+    let group = GroupId(2);
     let selection = OpenSelection::OldestOf(LOG.generation);
     let about = [
         TransactionRequest::List { coordinator: group, with_idle: true, after: Some(id()) },
@@ -34,9 +35,12 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         number: Some(41),
         opened: Some(TIME),
     };
-    let (logs, consumer_groups) = (vec![LOG], vec!["billing".to_owned()]);
+
+    let logs = vec![LOG];
+    let consumer_groups = vec!["billing".to_owned()];
     let info = TransactionInfo { summary: summary(TransactionStatus::Open), logs, consumer_groups };
-    let (last_stable_offset, high_watermark) = (Offset(7), Offset(12));
+    let last_stable_offset = Offset(7);
+    let high_watermark = Offset(12);
     let open = |owner| OpenRecords {
         log: LOG,
         first: Offset(5),
@@ -46,6 +50,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         owner,
         since: TIME,
     };
+
     let owners = [Owner::Producer { id: Some("billing-0".to_owned()), timeout_ms: 60_000 }, Owner::Copied];
     let about = [
         TransactionAnswer::Listed(TransactionStatus::ALL.map(summary).into()),

@@ -50,6 +50,7 @@ pub fn promote(name: &str, topics: &[String], seen: Option<u64>) -> TypedRequest
         if let MirrorAnswer::Quiet { seen } = *answer {
             return Some(PromotionStep::Quiet(seen));
         }
+
         if let MirrorAnswer::Promoted(status) = *answer {
             Some(PromotionStep::Promoted(status))
         } else {

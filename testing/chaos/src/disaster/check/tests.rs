@@ -25,7 +25,8 @@ fn billing() -> Reader {
 fn backed_up(policy: &str) -> Model {
     let mut model = Model::new();
     let log = Log { positions: [(billing(), (8, "note".to_owned()))].into(), ..Log::default() };
-    let (settings, logs) = ([(POLICY.to_owned(), policy.to_owned())].into(), [(LOG.partition, log)].into());
+    let settings = [(POLICY.to_owned(), policy.to_owned())].into();
+    let logs = [(LOG.partition, log)].into();
     model.now.channels.insert("orders".to_owned(), Channel { generation: LOG.generation, settings, logs });
     model.now.facts.insert(Fact::Password("shop".to_owned()), "secret".to_owned());
     append(&mut model, 0..10);
@@ -63,7 +64,8 @@ impl Restored {
     }
 
     fn listing_as_lost(mut self, range: [u64; 2]) -> Self {
-        (self.report.complete, self.report.partitions[0].lost) = (false, vec![range]);
+        self.report.complete = false;
+        self.report.partitions[0].lost = vec![range];
         self
     }
 
@@ -86,6 +88,7 @@ fn every_wrong_part_of_a_restored_backup_is_found() {
         let found = restored.as_backup(&model);
         assert!(found.contains(violation), "`{found}` lacks `{violation}`");
     };
+
     finds("foreign or changed", |it| it.records().get_mut(&3).unwrap().value = None);
     finds("not listed as lost", |it| drop(it.records().remove(&0)));
     finds("channel orders is missing", |it| it.observed.state.channels.clear());
@@ -136,10 +139,13 @@ fn a_later_compaction_needs_a_harmed_object_and_must_be_listed() {
     let mut restored = Restored::of(&model).without(0..8);
     model.record_moment();
     append(&mut model, 10..11);
+
     let silent = restored.report.clone();
     let listed = vec!["channel `orders`, partition 0: segments that are compacted up to 11".to_owned()];
-    (restored.report.complete, restored.report.missing) = (false, listed);
+    restored.report.complete = false;
+    restored.report.missing = listed;
     assert!(restored.as_backup(&model).contains("1 records from 7 to 7"));
+
     model.harms.push(Harm::Records { log: LOG, offsets: 0..10, is_final: false });
     assert_eq!(restored.as_backup(&model), "");
     restored.report = silent;
@@ -165,6 +171,7 @@ fn a_damaged_checkpoint_excuses_only_a_restore_that_says_so() {
     let mut restored = Restored::of(&model);
     restored.log().positions.clear();
     assert!(restored.as_backup(&model).contains("billing"));
-    (restored.report.complete, restored.report.missing) = (false, vec!["group 1".to_owned()]);
+    restored.report.complete = false;
+    restored.report.missing = vec!["group 1".to_owned()];
     assert_eq!(restored.as_backup(&model), "");
 }

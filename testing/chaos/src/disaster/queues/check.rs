@@ -59,9 +59,11 @@ impl World<'_> {
             .flat_map(|group| group.settings)
             .filter(|setting| setting.is_set && setting.name != PRINCIPAL);
         let own: Vec<_> = own.map(|setting| (setting.name, setting.value)).collect();
+
         if own != settings() {
             return Err(ChaosError::broken(format!("the share group {BUSY} has the settings {own:?}")));
         }
+
         let last = BACKUPS + 1;
         self.check_jobs(jobs, CHANNEL, LETTERS, last).await?;
         for number in 1..=BACKUPS {
@@ -70,6 +72,7 @@ impl World<'_> {
             let channel = self.restore_copy(lost, CHANNEL, Some(&backup)).await?;
             self.check_jobs(jobs, &channel, &letters, number).await?;
         }
+
         // Nothing has changed since the last backup.
         let channel = self.restore_copy(lost, CHANNEL, None).await?;
         self.check_jobs(jobs, &channel, LETTERS, last).await
@@ -77,7 +80,8 @@ impl World<'_> {
 
     /// Restores one channel under a new name, which it returns. Sometimes a first attempt is interrupted.
     async fn restore_copy(&mut self, lost: &Lost, channel: &str, backup: Option<&str>) -> Result<String> {
-        let (url, copy) = (lost.store.url(), format!("copy-{}", self.unique()));
+        let url = lost.store.url();
+        let copy = format!("copy-{}", self.unique());
         let lost_at = lost.time_flag();
         let mut arguments = vec!["restore", "--from", &url, "--cluster", &lost.name, &lost_at];
         arguments.extend(["--channel", channel, "--as", &copy]);
@@ -85,9 +89,11 @@ impl World<'_> {
         if channel == CHANNEL && self.rng.bool() {
             self.interrupt_restore(&arguments).await?;
         }
+
         let ran = self.site.run(&arguments).await?;
         let report: Option<Report> = ran.json();
         self.history.note(&format!("{}: {} {report:?}", arguments.join(" "), ran.text()));
+
         let expected = if channel == CHANNEL { (2, true) } else { (0, false) };
         match report {
             Some(Report { complete: true, share_groups, may_lack_dead_letters })
@@ -104,6 +110,7 @@ impl World<'_> {
         let mut found = RestoredJobs { ends: self.ends(channel).await?, ..RestoredJobs::default() };
         found.letters = retry("serves dead letters", async || self.letters(letters).await).await?;
         found.dead_letters = retry("lists dead letters", async || self.dead_letters(channel).await).await?;
+
         let began = now_ms();
         for group in [BUSY, IDLE] {
             let far = jobs.fates.iter().filter(|((partition, offset), fate)| {
@@ -115,6 +122,7 @@ impl World<'_> {
                 violations.into_iter().map(|what| format!("{group} in {channel}: {what}")).collect(),
             )?;
         }
+
         self.history.count("restored queues that were worked off");
         if jobs
             .fates
@@ -127,7 +135,8 @@ impl World<'_> {
     }
 
     async fn ends(&self, channel: &str) -> Result<BTreeMap<u32, u64>> {
-        let (client, mut ends) = (&self.site.client, BTreeMap::new());
+        let client = &self.site.client;
+        let mut ends = BTreeMap::new();
         let info = retry("knows a restored channel", async || client.channel(channel).await).await?;
         for log in info.partitions.iter().map(|partition| partition.log) {
             let end = async || client.offset_at(channel, log, OffsetSpec::Latest).await;
@@ -150,7 +159,8 @@ impl World<'_> {
     }
 
     async fn dead_letters(&self, channel: &str) -> Result<BTreeSet<JobId>> {
-        let (client, mut places) = (&self.site.client, BTreeSet::new());
+        let client = &self.site.client;
+        let mut places = BTreeSet::new();
         for log in client.channel(channel).await?.partitions.iter().map(|partition| partition.log) {
             let mut from = Some(Offset::ZERO);
             while let Some(offset) = from {
@@ -164,15 +174,18 @@ impl World<'_> {
 
     /// Accepts jobs until only the `far` ones are left, which are never due.
     async fn work_off(&self, group: &str, channel: &str, far: u64) -> Result<BTreeMap<JobId, i64>> {
-        let (client, mut delivered) = (&self.site.client, BTreeMap::new());
+        let client = &self.site.client;
+        let mut delivered = BTreeMap::new();
         // A worker would subscribe by itself, and hide that the restore has not.
         queues_of(client, group, channel).await?;
+
         let worker = client.worker(channel, WorkerOptions::new(group)).await?;
         let round = async || -> Result<()> {
             let taken = worker.take_within(1_000, WAIT).await?;
             for job in &taken {
                 delivered.entry((job.log.partition.get(), job.record.offset.get())).or_insert_with(now_ms);
             }
+
             worker.accept(&taken).await?;
             let queues = queues_of(client, group, channel).await?;
             let left: u64 = queues.iter().map(QueueInfo::unfinished).sum();
@@ -206,11 +219,12 @@ impl Jobs {
     fn violations(&self, group: &str, backup: usize, found: &RestoredJobs) -> Vec<String> {
         let is_busy = group == BUSY;
         let starts = self.starts.get(backup - 1).filter(|_| is_busy).unwrap_or(&self.idle_starts);
-        let (during, mut violations) = (2 * backup - 1, Vec::new());
+        let during = 2 * backup - 1;
+        let mut violations = Vec::new();
         for (&place @ (partition, offset), fate) in &self.fates {
             let start = usize::try_from(partition).ok().and_then(|partition| starts.get(partition));
-            let (was_finished, is_restored) =
-                (Some(&offset) < start, found.ends.get(&partition) > Some(&offset));
+            let was_finished = Some(&offset) < start;
+            let is_restored = found.ends.get(&partition) > Some(&offset);
             let may_be_finished = was_finished || is_busy && fate.ended.is_some_and(|ended| ended <= during);
             let what = match found.delivered.get(&place) {
                 Some(at) if Some(*at) < fate.due => "is delivered before its time",
@@ -256,6 +270,7 @@ mod tests {
             letters: letters.iter().map(|offset| (0, *offset)).collect(),
             dead_letters: [(0, 0)].into(),
         };
+
         let violations =
             Jobs { fates, starts: vec![vec![1]], idle_starts: vec![0] }.violations(BUSY, 1, &found);
         violations.iter().map(|line| line.split(':').next().unwrap().to_owned()).collect()
@@ -287,6 +302,7 @@ mod tests {
             let jobs = Jobs { fates: [((0, 0), fate)].into(), starts: vec![vec![0]], idle_starts: vec![0] };
             jobs.violations(BUSY, 1, &found).concat()
         };
+
         let ended = Fate { appended: Some(0), ended: Some(0), ..Fate::default() };
         assert!(violations(Fate { accepted: Some(0), ..ended }, true).contains("accepted before the backup"));
         assert_eq!(violations(Fate { accepted: Some(1), ..ended }, true), "");

@@ -93,6 +93,7 @@ impl Link {
         let Server { process, receivers, caller, serial } = self.server(node)?;
         let route = self.open_stream(serial);
         self.travel(self.node, node, route, request.len()).await?;
+
         let (done, answer) = oneshot::channel();
         let asker = Asker { hello: caller.facts.peer, origin: caller.facts.origin, member: caller.is_member };
         process.spawn(Box::pin(async move {
@@ -100,6 +101,7 @@ impl Link {
             // The caller may have given up.
             drop(done.send(answer.map_err(|reason| reason.to_string())));
         }));
+
         // From here on the peer may have executed the request, which `NotConnected` would deny.
         let unanswered = || TransportError::Timeout {
             peer: Remote::Node(node),
@@ -127,6 +129,7 @@ impl Link {
             answer.await.map_err(|_| TransportError::NotConnected { node })?;
             self.travel(node, self.node, route, 0).await
         };
+
         let late =
             TransportError::Timeout { peer: Remote::Node(node), action: "answer an echo", limit: within };
         let executor: &dyn Executor = &self.process;
@@ -180,9 +183,12 @@ struct Pieces {
 impl Transfer for Pieces {
     fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>> {
         Box::pin(async move {
-            let (node, position, total) = (self.from, self.position, self.object.total());
+            let node = self.from;
+            let position = self.position;
+            let total = self.object.total();
             let piece_bytes = narrow(total.saturating_sub(position)).min(PIECE_BYTES);
             self.link.travel(self.from, self.link.node, self.route, piece_bytes).await?;
+
             let ended = || TransportError::BulkEnded { node, position, total };
             if self.link.interrupts() {
                 return Err(ended());
@@ -190,6 +196,7 @@ impl Transfer for Pieces {
             if position >= total {
                 return Ok(None);
             }
+
             let bytes = self.object.read(position, PIECE_BYTES).map_err(|_| ended())?;
             if let Some(delay) = self.object.delay(bytes.len()) {
                 self.link.process.sleep(delay).await;

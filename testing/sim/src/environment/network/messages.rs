@@ -40,9 +40,11 @@ impl State {
         if self.calm {
             return Some(0);
         }
+
         let is_lossy = self.settings.lossy_node.is_some_and(|node| [from, to].contains(&NodeId(node)));
         let is_lost = is_lossy && self.chance.permille(LOSSY_PERMILLE);
         direction.lost_packets += u64::from(is_lost);
+
         let queued = match self.settings.bytes_per_second {
             Some(bytes_per_second) => direction.wire.send(stream, bytes, bytes_per_second, now),
             None => Some(0),
@@ -63,6 +65,7 @@ impl State {
             self.counts.lost = self.counts.lost.saturating_add(1);
             return Vec::new();
         }
+
         // A few messages are late by seconds.
         let late = if self.chance.one_in(self.settings.late_one_in) {
             self.chance.between(500_000, 4_000_000)
@@ -105,13 +108,17 @@ impl Link {
             state.counts.of_guests = state.counts.of_guests.saturating_add(1);
             return Err(Dropped::Guest);
         }
-        let (from, serial) = (self.node, peer.serial);
+
+        let from = self.node;
+        let serial = peer.serial;
         let queued = state.transmit(from, to, Stream::Lane(stream), bytes, now).ok_or(Dropped::Full)?;
         for delay in state.arrivals(from, to) {
             // The peer's process may have ended. The sender does not know that yet.
             let Some(end) = state.ends.get(&to) else { return Ok(()) };
-            let (links, process) = (Arc::clone(&self.links), end.process.clone());
-            let (receivers, receive) = (end.receivers.clone(), receive.clone());
+            let links = Arc::clone(&self.links);
+            let process = end.process.clone();
+            let receivers = end.receivers.clone();
+            let receive = receive.clone();
             let arrival = async move {
                 let accepts = links.state().accepts(from, to, serial);
                 if accepts {
@@ -131,7 +138,9 @@ pub(super) fn control_lane() -> LaneStream {
 impl Network for Link {
     fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped> {
         let message = message.joined();
-        let (from, session, is_watched) = (self.node, self.session, self.links.state().is_watched);
+        let from = self.node;
+        let session = self.session;
+        let is_watched = self.links.state().is_watched;
         self.deliver(to, LaneStream::of(lane, group), message.len(), move |process, receivers| {
             if is_watched {
                 process.report(Report::Accepts { session, group, message: message.clone() });

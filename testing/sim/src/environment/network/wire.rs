@@ -47,6 +47,7 @@ impl Wire {
         if matches!(stream, Stream::Lane(_)) && start - now.0 > WAIT_MICROS_MAX {
             return None;
         }
+
         let was_idle = !self.0.contains_key(&stream);
         let mut sharing = 1;
         for (_, end) in self.0.iter_mut().filter(|(other, _)| **other != stream && !other.goes_first()) {
@@ -56,6 +57,7 @@ impl Wire {
                 *end += alone;
             }
         }
+
         let end = start + if stream.goes_first() { alone } else { alone * sharing };
         self.0.insert(stream, end);
         Some(end - now.0)

@@ -25,7 +25,8 @@ pub struct Process<R> {
 
 impl<R> Clone for Process<R> {
     fn clone(&self) -> Self {
-        let (processes, ahead_ms) = (Arc::clone(&self.processes), Arc::clone(&self.ahead_ms));
+        let processes = Arc::clone(&self.processes);
+        let ahead_ms = Arc::clone(&self.ahead_ms);
         Self { processes, number: self.number, ahead_ms }
     }
 }
@@ -70,6 +71,7 @@ impl<R: Send + 'static> Process<R> {
             drop(state);
             return drop(task);
         }
+
         let number = state.number();
         let waker = Waker::from(Arc::new(Ready { number, ready: Arc::clone(&self.processes.ready) }));
         if micros == 0 {
@@ -99,12 +101,16 @@ impl<R: Send + 'static> Executor for Process<R> {
         };
         let end = Arc::<Mutex<End>>::default();
         let mut state = locked(&self.processes.state);
-        let (number, due) = (state.number(), state.now);
-        let (end_here, hangs_until) = (Arc::clone(&end), Duration::ZERO);
+        let number = state.number();
+        let due = state.now;
+        let end_here = Arc::clone(&end);
+        let hangs_until = Duration::ZERO;
         let thread = Thread { body, name, waits_for, hangs_until, due, has_work: false, end: end_here };
+
         if state.processes.contains_key(&self.number) {
             state.put_thread(self.number, number, thread);
         }
+
         Ok(Box::pin(std::future::poll_fn(move |context| {
             let mut end = locked(&end);
             end.waker = Some(context.waker().clone());

@@ -208,11 +208,13 @@ impl Backups {
                     let job = if record.is_some() { Job::Unfinished } else { Job::Finished };
                     jobs.extend((range.start.get()..range.end.get()).map(|offset| (Offset(offset), job)));
                 }
+
                 for (offset, dead) in &change.dead_letters {
                     // A retry also makes it an unfinished record.
                     let job = jobs.entry(*offset).or_insert(Job::Finished);
                     *job = dead.map_or(*job, |dead| Job::GivenUp(dead.letter));
                 }
+
                 let queue = self.log(key.log).queues.entry(key.queue).or_insert_with(|| new(Offset::ZERO));
                 jobs.into_iter()
                     .for_each(|(offset, job)| queue.jobs.entry(offset).or_default().0.push((now, job)));

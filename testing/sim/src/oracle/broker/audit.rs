@@ -95,6 +95,7 @@ impl Audit {
             let is_recorded = saying(format!("created channel `{name}`")).any(is_own);
             holds(PROPERTY, is_recorded, || format!("none has the creation of {name} by request {call}"))?;
         }
+
         for (name, generations) in &self.deleted {
             // The cluster deletes unused channels by itself. Before it has an audit log, that has only an event.
             let text = format!("deleted channel `{name}`");
@@ -105,6 +106,7 @@ impl Audit {
                 format!("{found} have the deletions of {name} {generations:?}")
             })?;
         }
+
         let is_of = |change: &Change, event: &Event| {
             change.event == event.number && change.principal == event.actor && change.text == event.text
         };
@@ -112,6 +114,7 @@ impl Audit {
             let is_recorded = self.recorded.values().any(|change| is_of(change, event));
             holds(PROPERTY, is_recorded, || format!("none has {event:?}"))?;
         }
+
         for change in self.recorded.values() {
             // The list may have dropped it.
             let event = events.iter().find(|event| event.number == change.event);

@@ -52,6 +52,7 @@ impl CommittedOffsets {
             // A partition that does not exist has no offsets.
             (Some(_), None) => generation.is_none(),
         };
+
         let commit = possible.iter().find(explains);
         holds("an acknowledged commit is never lost or undone", commit.is_some(), || {
             format!(

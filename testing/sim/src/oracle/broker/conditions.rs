@@ -148,6 +148,7 @@ mod tests {
         let mut logs = Continuation::default();
         logs.seen("orders", LOG.generation);
         [3, 5, 7].into_iter().for_each(|end| logs.appended(LOG, Offset(end)));
+
         let is_true = |checker: &Conditions, end, now| {
             checker.refused(&TERMS, Offset(5), Offset(end), &logs, Micros(now)).is_ok()
         };

@@ -60,6 +60,7 @@ impl Idempotency {
         holds(PROPERTY, self.winners.entry(key).or_insert(*posted) == posted, || {
             format!("log {log} at {base}: key {key} has stored the records of two requests")
         })?;
+
         for number in records.clone() {
             let place = (log, base.plus(number - records.start));
             let first = *self.places.entry((key, number)).or_insert(place);

@@ -43,7 +43,8 @@ impl Membership {
     /// A member has no session until it sends a request after the one with the number `newest`.
     pub(crate) fn doubts(&mut self, client: ClientId, newest: u64) {
         let member = self.members.entry(client).or_default();
-        (member.session_end, member.doubted) = (Micros(0), newest);
+        member.session_end = Micros(0);
+        member.doubted = newest;
     }
 
     /// A member begins to read more partitions.
@@ -63,6 +64,7 @@ impl Membership {
         if member.session_end <= now {
             return Ok(());
         }
+
         let mut others =
             self.holders(group, now).filter(|(other, share, _)| *other != client && shares.contains(share));
         others.next().map_or(Ok(()), |(other, share, since)| {
@@ -79,7 +81,8 @@ impl Membership {
     /// A member gives up its partitions and its session.
     pub(crate) fn resigns(&mut self, client: ClientId) {
         let member = self.members.entry(client).or_default();
-        (member.held, member.session_end) = (BTreeMap::new(), Micros(0));
+        member.held = BTreeMap::new();
+        member.session_end = Micros(0);
     }
 
     /// The coordinator tells a member that it is none.

@@ -38,7 +38,8 @@ impl Permissions {
         let may_be = |rule: &Register<bool>, exists: bool| {
             rule.possible(since).iter().any(|state| state.is_some_and(|state| *state) == exists)
         };
-        let (by_right, by_denial) = (may_be(&self.right, is_allowed), may_be(&self.denial, !is_allowed));
+        let by_right = may_be(&self.right, is_allowed);
+        let by_denial = may_be(&self.denial, !is_allowed);
         let is_possible = if is_allowed { by_right && by_denial } else { by_right || by_denial };
         holds("a change of a right holds within its bound", is_possible, || {
             format!("node {node} has {} a request at {began}", if is_allowed { "allowed" } else { "denied" })

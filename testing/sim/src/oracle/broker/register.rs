@@ -73,6 +73,7 @@ mod tests {
             ("good", 4, 5, Ending::Acknowledged),
             ("refused", 7, 8, Ending::Refused),
         ];
+
         for (value, began, ended, ending) in writes {
             register.begins(began, value, Micros(began));
             register.ends(began, ending, Micros(ended));

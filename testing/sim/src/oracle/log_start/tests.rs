@@ -96,7 +96,8 @@ fn a_minority_of_the_clocks_excuses_no_early_delivery_or_removal() {
 
 #[test]
 fn compaction_needs_its_policy_and_waits_for_its_lag() {
-    let (mut checker, now) = (channel(&[(Setting::MinCompactionLagMs, 4_500)]), TimestampMs(9_000));
+    let mut checker = channel(&[(Setting::MinCompactionLagMs, 4_500)]);
+    let now = TimestampMs(9_000);
     assert!(checker.compacts(LOG, Offset(1), now).is_err());
     set_default(&mut checker, "logs.", (Setting::CleanupPolicy, COMPACT), 9_000);
     assert!(checker.compacts(LOG, Offset(5), now).is_ok());

@@ -74,10 +74,12 @@ impl Counts {
                 None => self.spans.remove(start),
             };
         }
+
         let progress = *self.progress.insert(change.progress);
         let Progress { next, accepted, discarded, removed, skipped, filtered, .. } = progress;
         let delayed: u64 = self.spans.values().map(|span| span.count).sum();
-        let (expected, jobs) = ((self.accepted, self.discarded, self.filtered), self.jobs);
+        let expected = (self.accepted, self.discarded, self.filtered);
+        let jobs = self.jobs;
         let problem = if kept + delayed + accepted + discarded + removed + skipped + filtered != next.get() {
             format!("{kept} kept and {delayed} delayed records do not complete the sum")
         } else if !self.accepted.admits(accepted)

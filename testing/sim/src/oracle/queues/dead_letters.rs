@@ -35,13 +35,15 @@ impl Ledger {
         after: Option<Unfinished>,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
-        let (record, stored) = (self.unfinished.remove(&offset), self.dead_letters.remove(&offset));
+        let record = self.unfinished.remove(&offset);
+        let stored = self.dead_letters.remove(&offset);
         let seen = || format!("{record:?} with {stored:?} becomes {after:?} with {letter:?}");
         let is_dead = record.map_or(stored.is_some() && letter.is_none(), |record| match record.state {
             RecordState::Locked(_) => letter.is_none(),
             RecordState::Waiting(_) => false,
             RecordState::Dead(_) => true,
         });
+
         entry.holds(NEVER_AGAIN, is_dead, offset, seen)?;
         let history = self.histories.entry(offset).or_default();
         if let Some(locked @ Unfinished { state: RecordState::Locked(_), failures, .. }) = record {
@@ -51,6 +53,7 @@ impl Ledger {
             };
             dies(Failure::Rejected).or_else(|_| dies(Failure::Released))?;
         }
+
         self.given_up += u64::from(record.is_some());
         entry.seen.add(Seen::RecordGivenUp, u64::from(record.is_some()));
         let copy =
@@ -65,6 +68,7 @@ impl Ledger {
                     && history.deaths.last().is_some_and(|death| !death.channels.is_empty())
             }
         };
+
         let needs_copy = entry.group.letters == Letters::Copies && !entry.log.may_lack(offset)
             || history.survives_in(copy, entry);
         self.dead_letters.insert(offset, letter);
@@ -90,10 +94,13 @@ impl Ledger {
             let death = self.histories.get_mut(other).and_then(|history| history.deaths.last_mut());
             death.into_iter().for_each(|death| death.repetitions += 1);
         }
+
         let history = self.histories.entry(offset).or_default();
-        let (survives, is_asked) = (history.survives_in(copy, entry), history.retries_asked > 0);
+        let survives = history.survives_in(copy, entry);
+        let is_asked = history.retries_asked > 0;
         history.was_settled = true;
         history.unconfirmed_settlements += 1;
+
         let Some(after) = after else {
             let is_lost = entry.log.may_lack(offset) && !survives;
             // A copy in a deleted channel may come back, so only a retry gives it up.
@@ -106,10 +113,13 @@ impl Ledger {
                 format!("its dead letter is forgotten, with the copy {copy:?}")
             });
         };
+
         entry.holds(NEVER_AGAIN, is_asked, offset, || "no operator has retried it".to_owned())?;
         let has_copy = after.copy.map_or(!survives, |copy| history.letters.contains_key(&copy));
         entry.holds(NONE_LOST, has_copy, offset, || format!("its copy {copy:?} becomes {:?}", after.copy))?;
-        (history.retries_asked, history.resumes_ms) = (history.retries_asked - 1, None);
+        history.retries_asked = history.retries_asked - 1;
+        history.resumes_ms = None;
+
         let state = RecordState::Waiting(TimestampMs::ZERO);
         let new =
             Unfinished { state, deliveries: 0, failures: 0, is_suspect: false, batch_max: None, ..after };
@@ -141,14 +151,15 @@ impl Queues {
     /// # Errors
     /// No committed entry has its effect, or another response has confirmed that entry.
     pub(crate) fn settled(&mut self, group: &str, log: LogId, settled: &Settled) -> Result<()> {
-        let (mut ledger, mut are_committed) =
-            (self.ledgers.get_mut(&log).and_then(|all| all.get_mut(group)), true);
+        let mut ledger = self.ledgers.get_mut(&log).and_then(|all| all.get_mut(group));
+        let mut are_committed = true;
         for offset in settled.done.iter().chain(&settled.gone) {
             match ledger.as_mut().and_then(|ledger| ledger.histories.get_mut(offset)) {
                 Some(history) if history.unconfirmed_settlements > 0 => history.unconfirmed_settlements -= 1,
                 Some(_) | None => are_committed = false,
             }
         }
+
         holds("a confirmed retry is committed", are_committed, || {
             format!("group {group}, log {log}: {settled:?}")
         })

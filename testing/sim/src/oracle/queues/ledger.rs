@@ -90,7 +90,9 @@ impl Entry<'_> {
         seen: impl Fn() -> String,
     ) -> Result<()> {
         holds(property, it, || {
-            let (group, log, index) = (&self.group.name, self.log.id, self.at.index);
+            let group = &self.group.name;
+            let log = self.log.id;
+            let index = self.at.index;
             format!("group {group}, log {log}, offset {offset}, entry {index}: {}", seen())
         })
     }
@@ -112,8 +114,10 @@ impl Ledger {
         if self.revision != RaftIndex::ZERO {
             return Ok(());
         }
+
         let start = opening.unseen.end;
-        (self.revision, self.next) = (entry.at.index, start);
+        self.revision = entry.at.index;
+        self.next = start;
         self.counts.jobs_from = start.max(entry.log.compaction.may_lack(entry.log.id));
         self.counts.unseen = opening.unseen.clone();
         self.counts.trimmed(entry.log.written.start, false);
@@ -133,26 +137,32 @@ impl Ledger {
 
     /// An entry changes the queue.
     pub(super) fn changes(&mut self, change: &QueueChange, entry: &mut Entry<'_>) -> Result<()> {
-        let (mut records, mut locked) = (BTreeMap::new(), Vec::new());
+        let mut records = BTreeMap::new();
+        let mut locked = Vec::new();
         for (range, after) in &change.records {
             records.extend((range.start.get()..range.end.get()).map(|offset| (Offset(offset), *after)));
         }
+
         for (offset, letter) in &change.dead_letters {
             let after = records.remove(offset).flatten();
             self.changes_letter(*offset, *letter, after, entry)?;
             records.extend(after.map(|after| (*offset, Some(after))));
         }
+
         for (offset, after) in records {
             locked.extend(self.changes_record(offset, after, entry)?.then_some(offset));
         }
+
         change.outbox.iter().for_each(|outbox| self.sending.clone_from(&outbox.offsets));
         self.moves(change, entry)?;
         locked.iter().try_for_each(|offset| self.check_order(*offset, entry))?;
+
         let locks = self.unfinished.values().filter(|record| matches!(record.state, RecordState::Locked(_)));
         let locks = locks.count();
         entry.holds(BOUNDS, locks <= entry.group.locks_max, self.next, || format!("{locks} locks"))?;
         entry.seen.add(Seen::LocksAtLimit, u64::from(locks == entry.group.locks_max));
         entry.seen.add(Seen::LaterLog, u64::from(self.revision == RaftIndex::ZERO));
+
         let before = std::mem::replace(&mut self.revision, entry.at.index);
         entry.holds(
             "a queue changes only from its current state",
@@ -160,7 +170,9 @@ impl Ledger {
             self.next,
             || format!("it was decided after entry {}, but entry {before} came between", change.revision),
         )?;
-        let (given_up, kept) = (self.given_up, wide(self.unfinished.len() + self.dead_letters.len()));
+
+        let given_up = self.given_up;
+        let kept = wide(self.unfinished.len() + self.dead_letters.len());
         let problem = self.counts.problem(change, kept, entry.log.intact_from()).or_else(|| {
             (change.progress.given_up != given_up).then(|| format!("it has given up {given_up} records"))
         });
@@ -169,24 +181,28 @@ impl Ledger {
 
     /// The position and the mark of the queue may pass only the records that it stores, or that are not for it.
     fn moves(&mut self, change: &QueueChange, entry: &mut Entry<'_>) -> Result<()> {
-        let (next, mark) = (change.progress.next, change.progress.mark);
+        let next = change.progress.next;
+        let mark = change.progress.mark;
         let reached = entry.log.records(self.next.max(self.counts.jobs_from)..next);
         self.counts.jobs += wide(reached.filter(|record| is_visible(entry, record.offset)).count());
         for record in
             entry.log.records(self.next..next).filter(|new| !self.histories.contains_key(&new.offset))
         {
-            let (offset, time) = (record.offset, due(record));
+            let offset = record.offset;
+            let time = due(record);
             if entry.group.skips(record) {
                 self.counts.filtered.add(is_visible(entry, offset), may_skip(entry.group, entry.log, offset));
                 self.skipped.insert(offset);
                 entry.seen.note(Seen::RecordFiltered);
                 continue;
             }
+
             self.delayed.extend(time.map(|time| (time, offset)));
             let is_right = time.is_some() || may_skip(entry.group, entry.log, offset);
             entry.holds(NONE_LOST, is_right, offset, || {
                 format!("the queue has moved on to {next} without it")
             })?;
+
             if time.is_none() {
                 entry.seen.note(if entry.log.may_lack(offset) {
                     Seen::RecordRemoved
@@ -195,6 +211,7 @@ impl Ledger {
                 });
             }
         }
+
         self.next = next;
         while let Some((_, offset)) = self.delayed.first().copied().filter(|first| *first <= mark) {
             self.delayed.pop_first();
@@ -219,6 +236,7 @@ impl Ledger {
         if before.is_none() {
             self.takes(offset, entry, seen)?;
         }
+
         let history = self.histories.entry(offset).or_default();
         let (deliveries, failures) = before.map_or((0, 0), |before| (before.deliveries, before.failures));
         let new_holder = after.and_then(|after| match after.state {
@@ -227,6 +245,7 @@ impl Ledger {
         });
         let is_counted =
             after.is_none_or(|after| after.deliveries == deliveries + u32::from(new_holder.is_some()));
+
         entry.holds(COUNTS, is_counted, offset, seen)?;
         let copy = before.and_then(|before| before.copy);
         entry.holds(NONE_LOST, after.is_none_or(|after| after.copy == copy), offset, seen)?;
@@ -249,6 +268,7 @@ impl Ledger {
                 entry.seen.add(Seen::KeyWaited, u64::from(entry.group.orders_by_key && new_holder.is_none()));
             }
         }
+
         let Some((holder, after)) = new_holder.zip(after) else { return Ok(false) };
         history.check_delivery(offset, entry)?;
         history.locks.push(Lock { holder, term: entry.at.term, record: after, since_ms: None });
@@ -257,8 +277,10 @@ impl Ledger {
 
     /// The queue stores a record that it did not have. That must be a new or a delayed one.
     fn takes(&mut self, offset: Offset, entry: &mut Entry<'_>, seen: impl Fn() -> String) -> Result<()> {
-        let (record, delayed) = (entry.log.record(offset), self.delayed.len());
+        let record = entry.log.record(offset);
+        let delayed = self.delayed.len();
         entry.holds(SAME_BYTES, record.is_some(), offset, || "the log has no such record".to_owned())?;
+
         let is_skipped = record.is_some_and(|record| entry.group.skips(record));
         entry.holds("a worker gets only records that pass its filter", !is_skipped, offset, &seen)?;
         let was_delayed = record.and_then(due).is_some_and(|time| self.delayed.remove(&(time, offset)));
@@ -289,7 +311,8 @@ impl RecordHistory {
         counts: &mut Counts,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
-        let (group, Moment { term, now_ms, .. }) = (entry.group, entry.at);
+        let group = entry.group;
+        let Moment { term, now_ms, .. } = entry.at;
         let lock = self
             .locks
             .last()
@@ -302,8 +325,9 @@ impl RecordHistory {
             RecordState::Dead(failure) => Some(failure),
             RecordState::Locked(_) | RecordState::Waiting(_) => None,
         });
-        let (is_dead, is_told) =
-            (death.is_some(), matches!(death, Some(Failure::Rejected | Failure::Released)));
+        let is_dead = death.is_some();
+        let is_told = matches!(death, Some(Failure::Rejected | Failure::Released));
+
         // Another job may have killed the worker, unless this record was a suspect already.
         let is_last =
             failures + 1 >= group.failures_max && (is_told || is_suspect || group.failures_max == 1);
@@ -325,17 +349,21 @@ impl RecordHistory {
             offset,
             || seen.clone(),
         )?;
+
         let is_bounded = is_dead || after.is_none_or(|after| after.failures <= group.failures_max);
         entry.holds(BOUNDS, is_bounded, offset, || seen.clone())?;
         reasons.first().into_iter().for_each(|(_, seen)| entry.seen.note(*seen));
+
         let is_accepted = reasons.iter().any(|(effect, _)| *effect == Effect::Accepts);
         counts.accepted.add(is_accepted, reasons.iter().any(|(effect, _)| *effect != Effect::Accepts));
         if is_dead {
             let report = entry.holders.reports.get(&(lock.holder, entry.log.id)).filter(|_| is_told).cloned();
-            let (denial, channels) = (entry.denial, BTreeSet::new());
+            let denial = entry.denial;
+            let channels = BTreeSet::new();
             self.deaths.push(Death { deliveries, report, denial, channels, repetitions: 0 });
             entry.seen.add(Seen::LettersDenied, u64::from(denial.is_some()));
         }
+
         entry.seen.add(Seen::AcceptedAtNewLeader, u64::from(is_accepted && term != lock.term));
         let resumes = reasons.iter().map(|(effect, _)| match *effect {
             Effect::Fails { from_ms, pause_ms: pause_ms @ 1.. } => {
@@ -349,7 +377,8 @@ impl RecordHistory {
 
     /// The record is locked now.
     fn check_delivery(&mut self, offset: Offset, entry: &mut Entry<'_>) -> Result<()> {
-        let (time, resumes_ms) = (entry.log.record(offset).and_then(due), self.resumes_ms.take());
+        let time = entry.log.record(offset).and_then(due);
+        let resumes_ms = self.resumes_ms.take();
         let latest = entry.at.latest;
         entry.holds(NOT_EARLY, time.max(resumes_ms.map(TimestampMs)) <= Some(latest), offset, || {
             format!("it is due at {time:?}, its back-off ends at {resumes_ms:?}, and it is at most {latest}")

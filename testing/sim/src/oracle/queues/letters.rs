@@ -108,10 +108,12 @@ impl Queues {
         let source = (text("topic")?.to_owned(), text("topic.id")?.to_owned());
         let (generation, _) = self.channels.iter().find(|(_, channel)| **channel == source)?;
         let id = LogId { generation: *generation, partition: Partition(text("partition")?.parse().ok()?) };
-        let (group, offset) = (self.groups.get(text("group")?)?, Offset(text("offset")?.parse().ok()?));
+        let group = self.groups.get(text("group")?)?;
+        let offset = Offset(text("offset")?.parse().ok()?);
         let log = Log { id, written: self.logs.get(&id)?, transactions, compaction };
         let ledger = self.ledgers.get_mut(&id)?.get_mut(&group.name)?;
-        let (history, record) = (ledger.histories.get_mut(&offset)?, log.record(offset)?);
+        let history = ledger.histories.get_mut(&offset)?;
+        let record = log.record(offset)?;
         let is_whole = text("timestamp").is_some();
         let has_content = if is_whole {
             group.letters == Letters::Copies && (&letter.key, &letter.value) == (&record.key, &record.value)
@@ -120,19 +122,23 @@ impl Queues {
                 group.letters == Letters::Notices || group.letters == Letters::Copies && log.may_lack(offset);
             may_be_bare && letter.key.is_none() && letter.value.is_none()
         };
+
         history.letters.insert(place, is_whole);
         let described = (text("delivery.count")?.parse().ok()?, report(letter));
-        let (target, denial) = (place.0.generation, self.rights.get(&group.name).and_then(Rights::denial));
+        let target = place.0.generation;
+        let denial = self.rights.get(&group.name).and_then(Rights::denial);
         let deaths = history.deaths.iter_mut().rev();
         let mut deaths: Vec<_> =
             deaths.filter(|death| (death.deliveries, death.report.clone()) == described).collect();
         if !has_content || deaths.is_empty() {
             return Some(Err((LETTERS, "the record was never dead with this content, count and report")));
         }
+
         deaths.retain(|death| denial.is_none() || death.denial != denial);
         if deaths.is_empty() {
             return Some(Err((RIGHTS, "its principal has lacked a right since the record died")));
         }
+
         let open =
             deaths.into_iter().find(|death| !death.channels.contains(&target) || death.repetitions > 0);
         let Some(death) = open else {

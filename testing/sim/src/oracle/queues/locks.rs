@@ -114,6 +114,7 @@ impl Holders {
             AcknowledgeType::Return => Some((Effect::Returns, Seen::RecordReturned)),
             AcknowledgeType::Renew => None,
         });
+
         let Some(since_ms) = lock.since_ms else {
             // No worker has the record. A session may still acknowledge an earlier delivery of it.
             return [(Effect::Returns, Seen::DeliveryLost), (fails(0), Seen::DeliveryLost)]
@@ -121,7 +122,9 @@ impl Holders {
                 .chain(said)
                 .collect();
         };
-        let (end_ms, has_ended) = (since_ms + group.lock_ms, self.ended.contains(&lock.holder));
+
+        let end_ms = since_ms + group.lock_ms;
+        let has_ended = self.ended.contains(&lock.holder);
         // With an order per key, the worker may still run, so only its time ends the lock.
         let is_lost = matches!(lock.holder, Holder::Session(_)) && !group.orders_by_key;
         let others = [

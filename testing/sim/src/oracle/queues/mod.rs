@@ -220,7 +220,9 @@ impl Queues {
         let log =
             Log { id: key.log, written: self.logs.entry(key.log).or_default(), transactions, compaction };
         let ledger = self.ledgers.entry(key.log).or_default().entry(group.name.clone()).or_default();
-        let (holders, times, deleted) = (&self.holders, &self.times, &self.deleted);
+        let holders = &self.holders;
+        let times = &self.times;
+        let deleted = &self.deleted;
         let denial = self.rights.get(&group.name).and_then(Rights::denial);
         act(ledger, &mut Entry { group, log, holders, times, deleted, denial, at, seen: &mut self.seen })
     }
@@ -244,7 +246,8 @@ impl Queues {
         holds("replicas have equal queues", *queue.records() == ledger.unfinished, || {
             let offsets =
                 |all: &BTreeMap<Offset, _>| all.keys().map(|offset| offset.get()).collect::<Vec<_>>();
-            let (found, expected) = (offsets(queue.records()), offsets(&ledger.unfinished));
+            let found = offsets(queue.records());
+            let expected = offsets(&ledger.unfinished);
             format!("node {node}, {key:?} after entry {}: {found:?}, expected {expected:?}", queue.revision)
         })
     }
@@ -258,7 +261,8 @@ impl Queues {
         let Some(((name, _), written)) = self.channels.get(&id.generation).zip(self.logs.get(&id)) else {
             return Vec::new();
         };
-        let (log, new) = (Log { id, written, transactions, compaction }, Ledger::default());
+        let log = Log { id, written, transactions, compaction };
+        let new = Ledger::default();
         let own = self.groups.values().filter(|group| channel_name(group.channel) == *name);
         own.filter_map(|group| {
             let ledger = self.ledger(&group.name, id).or(self.is_subscribed(&group.name).then_some(&new))?;
@@ -276,8 +280,8 @@ impl Queues {
 
     /// The first record in the log that a filter has skipped, and that no queue has taken.
     fn first_unclaimed(&self, id: LogId, Others { transactions, compaction }: Others<'_>) -> Option<Offset> {
-        let (log, all) =
-            (Log { id, written: self.logs.get(&id)?, transactions, compaction }, self.ledgers.get(&id)?);
+        let log = Log { id, written: self.logs.get(&id)?, transactions, compaction };
+        let all = self.ledgers.get(&id)?;
         let is_unclaimed = |offset: &Offset| {
             !all.values().any(|ledger| ledger.histories.contains_key(offset))
                 && !log.may_lack(*offset)
@@ -306,6 +310,7 @@ impl Queues {
                     format!("group {group}, log {log}: {:?}", ledger.counts),
                 ));
             }
+
             let start = self.logs.get(log)?.start;
             let mut dead = self
                 .ledgers
@@ -313,12 +318,14 @@ impl Queues {
                 .into_iter()
                 .flat_map(BTreeMap::values)
                 .flat_map(|ledger| ledger.dead_letters.range(..start));
+
             if let Some(lost) = dead.find(|(_, dead)| !dead.has_copy) {
                 return Some(Violation::of(
                     NONE_LOST,
                     format!("log {log} starts at {start}, and keeps {lost:?}"),
                 ));
             }
+
             let (group, offset) =
                 self.firsts(*log, others).into_iter().find_map(|(group, first)| Some((group, first?)))?;
             let state = self.ledger(group, *log).and_then(|ledger| ledger.unfinished.get(&offset));

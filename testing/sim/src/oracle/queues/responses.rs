@@ -37,6 +37,7 @@ impl Queues {
         let count = delivery.logs.iter().flat_map(Handed::offsets).count();
         let is_allowed = u32::try_from(count).is_ok_and(|count| count <= records_max);
         holds(BOUNDS, is_allowed, || format!("group {group}: {count} records for a take of {records_max}"))?;
+
         let mut taken = Vec::new();
         for handed in &delivery.logs {
             let mut locks = Vec::new();
@@ -47,6 +48,7 @@ impl Queues {
             self.check_bytes(handed, &locks, others)?;
             taken.extend(locks.iter().map(|lock| lock.record));
         }
+
         let Some(settings) = self.groups.get(group) else { return Ok(()) };
         taken.iter().try_for_each(|record| {
             let limits = [settings.batch_max(record.failures), record.batch_max.map(usize::from)];
@@ -79,6 +81,7 @@ impl Queues {
         let history = ledger.and_then(|ledger| ledger.histories.get_mut(&offset));
         let confirmed_ms = history.as_ref().and_then(|history| history.confirmed_ms);
         holds(NEVER_AGAIN, confirmed_ms.is_none_or(|at| at >= began_ms), place)?;
+
         // After a retry, the deliveries count from 1 again.
         let known = self.holders.of(token, connection);
         let locks = history.into_iter().flat_map(|history| &mut history.locks);
@@ -87,6 +90,7 @@ impl Queues {
             .max_by_key(|lock| (Some(lock.holder) == known, lock.since_ms.is_none()));
         let lock = lock.ok_or_else(|| Violation::of("a delivery is committed", place()))?;
         holds(COUNTS, lock.since_ms.replace(began_ms).is_none(), || format!("{} again", place()))?;
+
         let holder = known.unwrap_or_else(|| *self.holders.sessions.entry(connection).or_insert(lock.holder));
         holds(ONE_HOLDER, lock.holder == holder, || format!("{}: {holder:?} gets {lock:?}", place()))?;
         Ok(*lock)
@@ -109,6 +113,7 @@ impl Queues {
         };
         let is_right = [found.len(), expected.len()] == [locks.len(); 2]
             && found.iter().zip(&expected).zip(locks).all(is_same);
+
         holds(SAME_BYTES, is_right, || {
             format!("log {id}, {:?}: {found:?}, expected {expected:?}", handed.acquired)
         })
@@ -151,6 +156,7 @@ impl Queues {
                     true
                 }
             };
+
             holds("a confirmed acknowledgement is committed", has_effect, || {
                 format!("group {group}, log {log}, offset {offset}: {state:?} after {kind:?} of {holder:?}")
             })?;

@@ -102,14 +102,17 @@ impl Scene {
 
     /// The first record is a dead letter.
     fn given_up() -> Self {
-        let (mut scene, failure) = (Self::after(AcknowledgeType::Reject), Failure::Rejected);
+        let mut scene = Self::after(AcknowledgeType::Reject);
+        let failure = Failure::Rejected;
         assert_eq!(
             scene.change(100, 1, Some(Unfinished { state: RecordState::Dead(failure), ..locked(1, 1) })),
             None
         );
+
         let remember = |change: &mut QueueChange| {
             let dead = DeadLetter { deliveries: 1, failure, letter: None, has_copy: false };
-            (change.progress.given_up, change.dead_letters) = (1, [(Offset(0), Some(dead))].into());
+            change.progress.given_up = 1;
+            change.dead_letters = [(Offset(0), Some(dead))].into();
         };
         assert_eq!(scene.change_with(100, 1, None, remember), None);
         scene
@@ -118,7 +121,8 @@ impl Scene {
     /// An entry retries the first record, and locks it.
     fn retry(&mut self) -> Option<&'static str> {
         self.change_with(200, 1, Some(locked(1, 0)), |change| {
-            (change.progress.given_up, change.dead_letters) = (1, [(Offset(0), None)].into());
+            change.progress.given_up = 1;
+            change.dead_letters = [(Offset(0), None)].into();
         })
     }
 
@@ -196,8 +200,10 @@ fn a_record_is_unfinished_until_the_log_loses_it() {
 
 #[test]
 fn a_replica_must_have_the_unfinished_records() {
-    let (scene, mut queue) = (Scene::after(AcknowledgeType::Renew), Queue::at(Offset(1), TimestampMs(0)));
-    (queue.revision, queue.progress.skipped) = (RaftIndex(1), 0);
+    let scene = Scene::after(AcknowledgeType::Renew);
+    let mut queue = Queue::at(Offset(1), TimestampMs(0));
+    queue.revision = RaftIndex(1);
+    queue.progress.skipped = 0;
     assert!(scene.queues.stored(NodeId(0), KEY, &queue).is_err());
     queue.set(Offset(0), Some(locked(1, 0)));
     assert_eq!(scene.queues.stored(NodeId(0), KEY, &queue), Ok(()));
@@ -217,7 +223,8 @@ fn only_an_operator_retries_a_record_and_never_an_accepted_one() {
 /// Regression: after the first retry of a record, the checker believed each later confirmation.
 #[test]
 fn each_confirmed_retry_needs_an_entry_of_its_own() {
-    let (mut scene, settled) = (Scene::given_up(), Settled { done: vec![Offset(0)], gone: Vec::new() });
+    let mut scene = Scene::given_up();
+    let settled = Settled { done: vec![Offset(0)], gone: Vec::new() };
     scene.queues.asked(GROUP, LOG, &[Offset(0)], DeadLetterAction::Retry);
     assert!(scene.queues.settled(GROUP, LOG, &settled).is_err());
     assert_eq!(scene.retry(), None);
@@ -232,7 +239,8 @@ fn a_dead_letter_that_ends_with_its_record_counts_as_removed() {
         let mut scene = Scene::given_up();
         scene.queues.trimmed(LOG, Offset(1), false);
         let forget = |change: &mut QueueChange| {
-            (change.progress.given_up, change.dead_letters) = (1, [(Offset(0), None)].into());
+            change.progress.given_up = 1;
+            change.dead_letters = [(Offset(0), None)].into();
             [change.progress.discarded, change.progress.removed] = counts;
         };
         assert_eq!(scene.change_with(200, 1, None, forget), expected, "{counts:?}");
@@ -261,6 +269,7 @@ fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_rem
     let open =
         QueueCommand::Open { queue: KEY.queue, starts, replaces: false, time: TimestampMs(0), filter: None };
     assert_eq!(scene.apply(0, &open), None);
+
     scene.queues.trimmed(LOG, Offset(3), true);
     assert!(
         scene
@@ -268,6 +277,7 @@ fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_rem
             .unfinished(Others { transactions: &scene.transactions, compaction: &scene.compaction })
             .is_some()
     );
+
     let count = |change: &mut QueueChange| (change.progress.removed, change.records) = (3, Vec::new());
     assert_eq!(scene.change_with(0, 3, None, count), None);
     assert_eq!(
@@ -282,6 +292,7 @@ fn a_last_attempt_must_be_alone() {
         let mut scene = Scene::new(false, None);
         scene.queues.groups.values_mut().for_each(|group| group.failures_max = failures_max);
         assert_eq!(scene.change(0, 2, Some(locked(1, 0))), None);
+
         let stamped = |offset| built("value", None).stamped_bytes(Offset(offset), LeaderEpoch::ZERO);
         let acquired = vec![Acquired { first: Offset(0), last: Offset(1), deliveries: 1 }];
         let logs = vec![Handed { log: LOG, acquired, batches: vec![stamped(0), stamped(1)] }];
@@ -305,6 +316,7 @@ fn a_lost_session_may_fail_its_records_but_a_closed_one_must_not() {
             scene.queues.holders.closes_session(1);
             scene.queues.holders.closed_session(1);
         }
+
         scene.queues.holders.ends_session(1);
         let failed = Unfinished { state: RecordState::Waiting(TimestampMs(400)), ..locked(1, 1) };
         assert_eq!(scene.change(100, 1, Some(failed)), expected);

@@ -94,6 +94,7 @@ impl Amnesia {
         if promise == Promise::Nothing {
             return Ok(());
         }
+
         let replica = message.from;
         if self.outdated.contains_key(&(group, replica)) {
             return Ok(());
@@ -104,6 +105,7 @@ impl Amnesia {
                 message.get_msg_type()
             ));
         }
+
         self.senders.insert((group, replica), node);
         let Promise::Vote { candidate } = promise else { return Ok(()) };
         let term = message.term;
@@ -114,6 +116,7 @@ impl Amnesia {
                  {candidate}"
             ));
         }
+
         match log.map(|log| log.durable_vote) {
             Some((durable, vote)) if durable > term || (durable, vote) == (term, candidate) => Ok(()),
             durable => broken(format!(
@@ -134,7 +137,8 @@ impl Amnesia {
             PROPERTY,
             promise(message) == Promise::Nothing || since.is_none_or(|since| session < *since),
             || {
-                let (replica, kind) = (message.from, message.get_msg_type());
+                let replica = message.from;
+                let kind = message.get_msg_type();
                 format!(
                     "group {group}: replica {replica} runs on an old copy of its disk, but node {node} accepts \
                  its {kind:?}"
@@ -221,6 +225,7 @@ mod tests {
         assert_eq!(checker.taken(NodeId(1), GROUP, &vote, 1), Ok(()));
         checker.outdated(NodeId(0), 2);
         assert_eq!(checker.taken(NodeId(1), GROUP, &vote, 1), Ok(()), "the vote was sent before");
+
         let other = grant(1, 3, 5);
         assert_eq!(
             checker.sent(NodeId(0), GROUP, &other, Some(&disk(5, 3))),

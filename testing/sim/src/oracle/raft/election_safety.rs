@@ -69,6 +69,7 @@ impl ElectionSafety {
         let unapplied = changes.range((log.handed.saturating_add(1), 0)..);
         let mut known = unapplied.take_while(|(index, _)| *index <= message.commit);
         let ignored = known.find(|(index, term)| log.term(*index) == Some(*term));
+
         holds("election safety", ignored.is_none(), || {
             format!(
                 "group {group}: node {node} asks for votes with outdated members: it knows that entry {} is \

@@ -48,6 +48,7 @@ impl LeaderAppendOnly {
         if let InstallChange::Set(mark) = write.install {
             writer.last = mark.index.get();
         }
+
         let (Some(first), Some(last)) = (write.entries.first(), write.entries.last()) else { return Ok(()) };
         if let Some(term) = writer.leads {
             let own = write.entries.iter().all(|entry| entry.term == term.get());
@@ -59,6 +60,7 @@ impl LeaderAppendOnly {
                 )
             })?;
         }
+
         writer.last = last.index;
         Ok(())
     }

@@ -74,11 +74,13 @@ mod tests {
         let mut checker = LeaderCompleteness::default();
         checker.committed(GROUP, 1, 1, Term(1));
         checker.committed(GROUP, 2, 1, Term(2));
+
         let elected = |term, held: &Held| checker.elected(GROUP, NodeId(0), Term(term), Some(held));
         assert_eq!(elected(3, &log(&[(1, 1), (2, 1), (3, 2)])), Ok(()));
         assert!(elected(3, &log(&[(1, 1)])).is_err(), "entry 2 is missing");
         assert!(elected(3, &log(&[(1, 1), (2, 2)])).is_err(), "entry 2 has another term");
         assert_eq!(elected(2, &log(&[(1, 1)])), Ok(()), "entry 2 may have been committed after the election");
+
         let compacted = Held { base: 2, ..Held::default() };
         assert_eq!(elected(3, &compacted), Ok(()), "the checkpoint contains both entries");
         assert!(checker.elected(GROUP, NodeId(0), Term(3), None).is_err(), "the log is missing");

@@ -83,6 +83,7 @@ impl LogMatching {
             let first =
                 self.entries.entry((group, entry.index, entry.term)).or_insert(First { hash, before, node });
             first.before = first.before.or(before);
+
             let same = first.before.is_none() || before.is_none() || first.before == before;
             holds("log matching", first.hash == hash && same, || {
                 format!(

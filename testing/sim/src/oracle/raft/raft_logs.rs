@@ -64,6 +64,7 @@ impl Held {
             drop(self.entries.split_off(&first.index));
             self.durable = self.durable.min(first.index.saturating_sub(1));
         }
+
         self.entries.extend(write.entries.iter().map(|entry| (entry.index, lies(entry))));
         if let Some(hard) = &write.hard_state {
             self.vote = (hard.term, hard.vote);
@@ -127,6 +128,7 @@ impl RaftLogs {
                     replica_evidence.entry((*index, entry.term)).or_default().insert(held.replica);
                 }
             }
+
             held.durable = last;
             held.durable_vote = held.vote;
             let known = self.known_commits.entry((*group, held.replica)).or_default();
@@ -170,7 +172,8 @@ impl RaftLogs {
     pub(crate) fn installed(&mut self, node: NodeId, group: GroupId, index: u64) {
         let held = self.held.entry((group, node)).or_default();
         held.entries.clear();
-        (held.base, held.handed) = (index, held.handed.max(index));
+        held.base = index;
+        held.handed = held.handed.max(index);
         held.durable = index;
         held.durable_vote = held.vote;
     }
@@ -194,6 +197,7 @@ impl RaftLogs {
             commit: found.hard_state.commit,
             ..Held::default()
         };
+
         if let Some(before) = before {
             let last = held.last();
             holds(PROPERTY, last >= before.durable, || {
@@ -203,7 +207,9 @@ impl RaftLogs {
                 )
             })?;
             check_entries(node, group, &before, &held)?;
-            let ((durable_term, durable_vote), (term, vote)) = (before.durable_vote, held.vote);
+
+            let (durable_term, durable_vote) = before.durable_vote;
+            let (term, vote) = held.vote;
             let has_vote = durable_vote == 0 || vote == durable_vote;
             holds(PROPERTY, term > durable_term || term == durable_term && has_vote, || {
                 format!(
@@ -214,6 +220,7 @@ impl RaftLogs {
             held.durable = before.durable;
             held.durable_vote = before.durable_vote;
         }
+
         self.held.insert((group, node), held);
         Ok(())
     }
@@ -329,10 +336,12 @@ mod tests {
         let mut logs = RaftLogs::default();
         logs.wrote(NODE, REPLICA, &write(vec![entry(1, 1, b"a"), entry(2, 1, b"b")]));
         logs.synced(NODE);
+
         let hard_state = HardState::default();
         let entries = [entry(1, 1, b"a")];
         let found = Reopened { replica: REPLICA, entries: &entries, hard_state: &hard_state, base: 0 };
         assert!(logs.reopened(NODE, GROUP, found).is_err());
+
         // A new replica id has no earlier data.
         logs.wrote(NODE, REPLICA, &write(vec![entry(1, 1, b"a"), entry(2, 1, b"b")]));
         logs.synced(NODE);
@@ -349,10 +358,12 @@ mod tests {
             logs.wrote(NODE, REPLICA, &write(vec![entry(1, 1, b"a"), entry(2, 1, b"b")]));
             logs.synced(NODE);
             interrupted.into_iter().for_each(|write| logs.interrupted(NODE, write));
-            let (entries, hard_state) = ([entry(1, 1, b"a"), entry(2, 2, b"c")], HardState::default());
+            let entries = [entry(1, 1, b"a"), entry(2, 2, b"c")];
+            let hard_state = HardState::default();
             let found = Reopened { replica: REPLICA, entries: &entries, hard_state: &hard_state, base: 0 };
             logs.reopened(NODE, GROUP, found)
         };
+
         assert!(recover(None).is_err());
         assert!(recover(Some(&write(vec![entry(3, 1, b"c")]))).is_err(), "another entry");
         assert_eq!(recover(Some(&write(vec![entry(2, 2, b"c")]))), Ok(()));
@@ -371,6 +382,7 @@ mod tests {
             let found = Reopened { replica: REPLICA, entries: &[entry], hard_state, base: 0 };
             logs.reopened(NODE, GROUP, found)
         };
+
         assert_eq!(reopened(entry(1, 2, b"b"), &vote), Ok(()));
         assert!(reopened(entry(1, 1, b"a"), &vote).is_err());
         assert!(reopened(entry(1, 2, b"b"), &HardState { vote: 0, ..vote.clone() }).is_err());

@@ -135,6 +135,7 @@ mod tests {
         checker.changed(GROUP, RaftIndex(3), &members([1, 2, 3]));
         assert!(delete(&checker, ReplicaId(1)).is_err(), "a voter");
         assert_eq!(delete(&checker, ReplicaId(9)), Ok(()), "never a voter");
+
         checker.changed(GROUP, RaftIndex(7), &members([2, 3, 4]));
         assert!(delete(&checker, ReplicaId(1)).is_err(), "nobody knows it durably");
         let replace = |by| checker.replaced(NodeId(0), GROUP, ReplicaId(2), ReplicaId(by), &logs);
@@ -150,6 +151,7 @@ mod tests {
         checker.changed(GROUP, RaftIndex(3), &members([1, 2, 3]));
         checker.changed(GROUP, RaftIndex(7), &members([2, 3, 4]));
         checker.changed(GROUP, RaftIndex(9), &members([3, 4, 5]));
+
         let mut logs = RaftLogs::default();
         let mut knows = |replica: u64| {
             let hard_state = Some(HardState { commit: 7, ..HardState::default() });

@@ -49,6 +49,7 @@ impl StateMachineSafety {
             (false, _) => "a different entry",
             (true, false) => "a different outcome",
         };
+
         Err(Violation::of(
             "state machine safety",
             format!(

@@ -117,6 +117,7 @@ impl Attempts {
             if attempt.committed_as == Some(key) {
                 continue;
             }
+
             let is_whole = attempt.writes.values().all(|stored_in| stored_in.contains(&key));
             holds(
                 ATOMIC,
@@ -124,6 +125,7 @@ impl Attempts {
                 || format!("transaction {key:?} is committed with writes of {id:?}: {attempt:?}"),
             )?;
             attempt.committed_as = Some(key);
+
             let Some((from, to)) = &attempt.input else { continue };
             let before = self.positions.last().map_or(NO_OFFSET, |last| last.offset);
             holds("one output for each input", *from == before, || {
@@ -230,7 +232,8 @@ mod tests {
     fn a_commit_with_a_late_write_or_without_a_write_is_a_violation() {
         let committed = |stored: &[(Key, u64)]| {
             let mut checker = Attempts::default();
-            let (aborted, next) = (checker.begins(), checker.begins());
+            let aborted = checker.begins();
+            let next = checker.begins();
             for (attempt, content) in [(aborted, 1), (next, 2), (next, 3)] {
                 checker.writes(attempt, content);
             }
@@ -238,6 +241,7 @@ mod tests {
             stored.iter().try_for_each(|(key, content)| checker.stored(*key, *content, true))?;
             checker.committed(SECOND)
         };
+
         assert_eq!(committed(&[(FIRST, 1), (SECOND, 2), (SECOND, 3)]), Ok(()));
         assert!(committed(&[(SECOND, 1), (SECOND, 2), (SECOND, 3)]).is_err(), "an aborted read");
         assert!(committed(&[(FIRST, 2), (SECOND, 3)]).is_err(), "torn");

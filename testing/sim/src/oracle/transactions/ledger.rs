@@ -94,6 +94,7 @@ impl Ledger {
         let finished: Vec<_> =
             self.finished.iter().filter(|(_, of)| *of == parent).map(|(key, _)| (*key, child)).collect();
         self.finished.extend(finished);
+
         let mut moved = Vec::new();
         for ((key, _), part) in
             self.parts.iter_mut().filter(|((_, of), part)| *of == parent && !part.logs.is_disjoint(logs))
@@ -104,6 +105,7 @@ impl Ledger {
             ));
             part.logs.retain(|log| !logs.contains(log));
         }
+
         let has_parts = !moved.is_empty();
         self.parts.extend(moved);
         self.parts.retain(|(_, of), part| *of != parent || part.matters());
@@ -116,7 +118,8 @@ impl Ledger {
     /// The group has a part of the transaction, and the coordinator has not decided it in this way.
     pub(crate) fn carries_out(&self, group: GroupId, decision: &Decision) -> Result<()> {
         let key = (decision.coordinator, decision.number);
-        let (decided, has_part) = (self.outcome(key), self.parts.contains_key(&(key, group)));
+        let decided = self.outcome(key);
+        let has_part = self.parts.contains_key(&(key, group));
         holds("no outcome ever changes", !has_part || decided == Some(decision.end), || {
             format!(
                 "group {group} carries out {decision:?}, but the decision of the coordinator is {decided:?}"

@@ -136,6 +136,7 @@ impl Logs {
         let all = known.open.iter().map(|(id, open)| (*id, *open)).chain(ended_later);
         let expected: BTreeMap<_, _> = all.filter(|(_, open)| open.first < offsets.end).collect();
         let oldest = expected.values().map(|open| open.first.max(offsets.start)).min().unwrap_or(offsets.end);
+
         holds("open transactions agree with the frames", *open == expected && stable == oldest, || {
             format!(
                 "log {log} on node {node}, {offsets:?}: {open:?}, stable to {stable}; expected {expected:?}"
@@ -159,7 +160,8 @@ impl Logs {
     ) -> Result<()> {
         let batches = self.all.get(&log).into_iter().flat_map(|log| log.batches.range(offsets.start..));
         for (last, batch) in batches.take_while(|(_, batch)| batch.first.max(offsets.start) < offsets.end) {
-            let (found, outcome) = (served.get(last), ledger.outcome(batch.transaction));
+            let found = served.get(last);
+            let outcome = ledger.outcome(batch.transaction);
             let is_right = match found {
                 Some(Served::Records) => outcome == Some(TransactionEnd::Committed),
                 Some(Served::Replacement) => outcome == Some(TransactionEnd::Aborted),
@@ -186,15 +188,18 @@ mod tests {
 
     #[test]
     fn a_committed_read_of_an_open_or_aborted_batch_is_a_violation() {
-        let (mut logs, mut ledger) = (Logs::default(), Ledger::default());
+        let mut logs = Logs::default();
+        let mut ledger = Ledger::default();
         let batch = Stored { first: Offset(2), last: Offset(4), content: 0, transaction: KEY };
         logs.appended(LOG, ProducerEpoch::default(), batch);
+
         let is_right = |ledger: &Ledger, served: Option<Served>| {
             let served = served.map(|served| (Offset(4), served)).into_iter().collect();
             logs.read_committed(NodeId(0), LOG, Offset(0)..Offset(5), Offset(0), &served, ledger).is_ok()
         };
         ledger.changed("id", Some(KEY), TransactionEnd::Aborted);
         assert!(!is_right(&ledger, Some(Served::Records)), "open");
+
         ledger.changed("id", None, TransactionEnd::Aborted);
         assert!(!is_right(&ledger, Some(Served::Records)), "aborted");
         assert!(!is_right(&ledger, None), "a gap");

@@ -32,7 +32,9 @@ impl Cluster {
     }
 
     async fn subscribe_from_start(&self, (_, log): PlacedLog) {
-        let (group, channel, starts) = (GROUP.to_owned(), "jobs".to_owned(), vec![(log, Offset(0))]);
+        let group = GROUP.to_owned();
+        let channel = "jobs".to_owned();
+        let starts = vec![(log, Offset(0))];
         self.ask_queues(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await;
     }
 
@@ -89,7 +91,8 @@ impl Cluster {
     async fn check_that_only_a_discard_frees(&self, log: LogId) {
         let is_whole = |cluster: &Self| cluster.node(0).log_start(log) == Some(Offset(0));
         self.throughout(Duration::from_secs(30), "the log keeps the jobs", is_whole).await;
-        let (offsets, action) = (vec![Offset(0), Offset(1), Offset(2)], DeadLetterAction::Discard);
+        let offsets = vec![Offset(0), Offset(1), Offset(2)];
+        let action = DeadLetterAction::Discard;
         self.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
         self.wait("retention goes on", |cluster| !is_whole(cluster)).await;
     }
@@ -177,11 +180,13 @@ impl Cluster {
         let mut letters = self.letters_on_one_node().await;
         let jobs = self.channel_with("jobs", &[FINISHED]).await;
         let leader = self.node(self.node(0).leader(jobs.0).unwrap().get());
+
         // The next generation goes to another node.
         if leader.reader(letters.1).is_some() {
             self.broker(0).channels().delete_channel(LETTERS, None).await.unwrap();
             letters = self.letters_on_one_node().await;
         }
+
         assert!(leader.reader(letters.1).is_none());
         self.reject_three_jobs(jobs, true).await;
         [jobs, letters]
@@ -223,10 +228,12 @@ fn retention_of_finished_records_waits_for_the_leader_of_the_letters() {
         let holder = (0..NODES).find(|number| cluster.node(*number).reader(letters).is_some()).unwrap();
         let other = (holder + 1) % NODES;
         cluster.kill(holder);
+
         // Any change of the channel ends the last answer.
         let change = [(UNUSED.0.name().to_owned(), SettingChange::Set("86400000".to_owned()))].into();
         let broker = cluster.broker(usize::try_from(other).unwrap());
         cluster.retried(async || broker.channels().change_settings(LETTERS, &change, false).await).await;
+
         let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
         cluster.done(jobs.0, end, |outcome| *outcome == Outcome::SegmentEnded).await;
         cluster.append(jobs.0, log, 4).await;
@@ -261,14 +268,17 @@ fn a_dead_letter_counts_as_removed_if_its_record_is_in_a_gap_that_only_the_archi
         let [jobs @ (_, log), letters] = cluster.begin_with_rejected_jobs(true).await;
         cluster.decide_compaction(jobs).await;
         cluster.carry_out_compaction(jobs).await;
+
         // An earlier archive would have all records.
         let store = Store::new(Chance::new(1));
         store.calm_down();
-        (cluster.store, cluster.settings.archived_beyond) = (Some(Arc::new(store)), Some(0));
+        cluster.store = Some(Arc::new(store));
+        cluster.settings.archived_beyond = Some(0);
         for number in 0..NODES {
             cluster.kill(number);
             cluster.start(number).await;
         }
+
         cluster.wait_for_records(log, 4).await;
         cluster.leave_to_archive(log).await;
         let are_kept = |cluster: &Cluster| cluster.counts_of(jobs) == (3, 0);
@@ -312,6 +322,7 @@ fn dead_letters_whose_letters_have_expired_hold_no_disk_and_count_as_removed() {
                 cluster.decide_compaction(letters).await;
                 cluster.carry_out_compaction(letters).await;
             }
+
             cluster.trim_three_records(letters).await;
             cluster.end_first_segment(jobs).await;
             let are_kept = |cluster: &Cluster| cluster.counts_of(jobs) == (3, 0);
@@ -338,9 +349,11 @@ impl Cluster {
         for _ in 0..3 {
             assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(b"job"), &[]), Ok(Pushed::Taken));
         }
+
         let whole = AnyBatch::parse(builder.build(None).unwrap().into_bytes(), BatchLimits::CAP).unwrap();
         let batch = if has_gap { with_records(&whole, &[]) } else { whole }.bytes().clone();
-        let (append_time, after) = (self.node(0).append_time(), has_gap.then_some(Chain(1)));
+        let append_time = self.node(0).append_time();
+        let after = has_gap.then_some(Chain(1));
         let copy = Command::Copy { log, append_time, base: Offset(0), chain: Chain(0), after, batch };
         self.done(group, copy, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
         self.add_job((group, log), b"later", ("kind", "any")).await;

@@ -16,7 +16,8 @@ impl Cluster {
     /// Its full disks have a sixteenth of a server's space: 5.3 MB for letters and their copies in the raft log.
     fn for_large_jobs() -> Self {
         let mut cluster = Self::for_full_disks().with_ordered_messages();
-        (cluster.settings.reserve_bytes, cluster.settings.free_bytes_min) = (2 << 20, 4 << 20);
+        cluster.settings.reserve_bytes = 2 << 20;
+        cluster.settings.free_bytes_min = 4 << 20;
         cluster
     }
 
@@ -45,7 +46,8 @@ impl Cluster {
     }
 
     async fn send_letters_to(&self, channel: &str) {
-        let (group, set) = (GROUP.to_owned(), vec![(TARGET.to_owned(), channel.to_owned())]);
+        let group = GROUP.to_owned();
+        let set = vec![(TARGET.to_owned(), channel.to_owned())];
         self.ask_queues(QueueRequest::Configure { group, set, reset: Vec::new(), only_new: false }).await;
     }
 
@@ -70,7 +72,8 @@ impl Cluster {
 /// kept all finished ones on the disks.
 #[test]
 fn the_largest_rejected_job_does_not_keep_the_disks_full() {
-    let (mut cluster, server) = (Cluster::for_full_disks(), NodeTuning::default());
+    let mut cluster = Cluster::for_full_disks();
+    let server = NodeTuning::default();
     cluster.settings.reserve_bytes = server.reserve_bytes;
     cluster.settings.free_bytes_min = server.free_bytes_min;
     cluster.play(async |cluster| {
@@ -123,13 +126,15 @@ fn a_discard_frees_disks_that_are_too_full_for_queues() {
         cluster.acknowledge(log, &first, AcknowledgeType::Reject).await;
         cluster.pause(Duration::from_secs(1)).await;
         cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(50_000));
+
         let is_exhausted = |cluster: &Cluster| cluster.handles().iter().any(|node| node.is_exhausted(group));
         cluster.wait("the queues stop", is_exhausted).await;
         cluster.create_with(MISSING, &[]).await;
         cluster.throughout(Duration::from_secs(10), "the job holds the log", is_exhausted).await;
         cluster.wait_for_step("`tidelog group discard`").await;
 
-        let (offsets, action) = (vec![Offset(0)], DeadLetterAction::Discard);
+        let offsets = vec![Offset(0)];
+        let action = DeadLetterAction::Discard;
         cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
 
         cluster.wait_for_space(log).await;
@@ -162,7 +167,8 @@ fn full_disks_take_the_letter_of_the_oldest_job_first() {
 #[test]
 fn the_raft_log_makes_space_for_the_letters_of_one_segment() {
     let mut cluster = Cluster::for_large_jobs();
-    (cluster.settings.purge_bytes, cluster.settings.segment_bytes) = (u64::MAX, 4_000_000);
+    cluster.settings.purge_bytes = u64::MAX;
+    cluster.settings.segment_bytes = 4_000_000;
     // The group of the letters gets no other entries.
     cluster.settings.data_groups = 2;
     cluster.play(async |cluster| {
@@ -184,7 +190,8 @@ fn the_raft_log_makes_space_for_the_letters_of_one_segment() {
 #[test]
 fn the_letter_of_a_job_in_the_newest_segment_waits_for_free_space() {
     let mut cluster = Cluster::for_large_jobs();
-    (cluster.settings.purge_bytes, cluster.settings.segment_bytes) = (u64::MAX, 16 << 20);
+    cluster.settings.purge_bytes = u64::MAX;
+    cluster.settings.segment_bytes = 16 << 20;
     cluster.play(async |cluster| {
         cluster.begin_with_long_locks().await;
         let (jobs @ (_, log), locked) = cluster.fill_disks_behind_jobs(1, LARGE).await;
@@ -202,7 +209,8 @@ fn the_letter_of_a_job_in_the_newest_segment_waits_for_free_space() {
 #[test]
 fn a_discard_frees_disks_without_a_free_byte() {
     let mut cluster = Cluster::for_full_disks().with_ordered_messages();
-    (cluster.settings.reserve_bytes, cluster.settings.purge_bytes) = (256 << 10, u64::MAX);
+    cluster.settings.reserve_bytes = 256 << 10;
+    cluster.settings.purge_bytes = u64::MAX;
     cluster.play(async |cluster| {
         cluster.begin().await;
         let ((_, log), first) = cluster.fill_disks_behind_job(100_000).await;
@@ -211,13 +219,15 @@ fn a_discard_frees_disks_without_a_free_byte() {
         cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(0));
         cluster.acknowledge(log, &first, AcknowledgeType::Reject).await;
         cluster.pause(Duration::from_secs(1)).await;
+
         for node in &cluster.nodes {
             let spare = node.disk.storage().open(&Path::new(DATA).join("raft/spare"), OpenMode::CreateNew);
             node.disk.set_free_bytes(50_000);
             spare.unwrap().write_at(Position::ZERO, &[&vec![0; 50_000]]).unwrap();
         }
 
-        let (offsets, action) = (vec![Offset(0)], DeadLetterAction::Discard);
+        let offsets = vec![Offset(0)];
+        let action = DeadLetterAction::Discard;
         cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
 
         cluster.wait_for_space(log).await;
@@ -236,6 +246,7 @@ fn full_disks_take_the_letters_of_a_queue_at_its_limit() {
             cluster.channel_with("jobs", &[FINISHED, (Setting::DeliveryDelay, "true")]).await;
         cluster.channel_with(LETTERS, &[]).await;
         cluster.subscribe("jobs").await;
+
         let due = cluster.node(0).append_time().get() + 30_000;
         cluster.add_job(jobs, b"later", (DELIVER_AT, &due.to_string())).await;
         let mut locked = Vec::new();
@@ -243,6 +254,7 @@ fn full_disks_take_the_letters_of_a_queue_at_its_limit() {
             cluster.add_job(jobs, b"bad", ("kind", "bad")).await;
             locked.push(cluster.take_job(jobs).await);
         }
+
         cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(3 << 20));
         cluster.wait("all disks are full", |cluster| cluster.full_disks() == 3).await;
         cluster.pause(Duration::from_secs(30)).await;

@@ -20,12 +20,14 @@ struct Busy {
 
 impl Busy {
     fn request(&self, records_max: u32, acknowledgements: Vec<Acknowledgements>) -> TakeRequest {
-        let (group, generation) = (GROUP.to_owned(), self.place.1.generation);
+        let group = GROUP.to_owned();
+        let generation = self.place.1.generation;
         TakeRequest { group, generation, records_max, bytes_max: 1 << 20, wait_ms: 100, acknowledgements }
     }
 
     async fn accept_and_take(&mut self) {
-        let (holder, offset) = (self.held.0, self.held.1.offset);
+        let holder = self.held.0;
+        let offset = self.held.1.offset;
         let ranges = vec![Acknowledgement { first: offset, last: offset, kind: AcknowledgeType::Accept }];
         let request = self.request(1, vec![Acknowledgements { log: self.place.1, holder, ranges }]);
         let (taken, batches) =
@@ -47,7 +49,8 @@ impl Busy {
     /// one needs no entry, so it comes as soon as its round begins.
     async fn probe_after(mut self, pause: Duration) -> Duration {
         self.accept_and_take().await;
-        let (answered, request) = (Clock::now(&self.process), self.request(0, Vec::new()));
+        let answered = Clock::now(&self.process);
+        let request = self.request(0, Vec::new());
         self.process.sleep(pause).await;
         let (taken, _) = Box::pin(self.broker.queues().take_native(&request, &mut Unlimited)).await.unwrap();
         assert!(taken.has_work);
@@ -64,12 +67,16 @@ impl Cluster {
         for _ in 0..3 * N {
             self.add_job(place, b"short", ("kind", "any")).await;
         }
-        let (broker, mut workers) = (self.leading_broker(place.0).unwrap(), Vec::new());
+
+        let broker = self.leading_broker(place.0).unwrap();
+        let mut workers = Vec::new();
         for _ in 0..N {
             let held = self.take_job(place).await;
-            let (leader, process) = (self.node(broker.node().get()), self.test.clone());
+            let leader = self.node(broker.node().get());
+            let process = self.test.clone();
             workers.push(Busy { broker: Arc::clone(&broker), leader, process, place, held });
         }
+
         for follower in self.nodes.iter().filter(|node| node.id != broker.node()) {
             self.processes.pause(follower.running.as_ref().unwrap().process.number, 20_000);
         }

@@ -42,6 +42,7 @@ impl protocol::Cluster for Gate {
             if counts && !self.asked.lock().unwrap().contains(&request) {
                 self.asked.lock().unwrap().push(request.clone());
             }
+
             poll_fn(|context| {
                 if self.count() <= self.allowed.load(Ordering::Relaxed) {
                     return Poll::Ready(());
@@ -61,10 +62,11 @@ impl protocol::Cluster for Gate {
 
 impl Cluster {
     fn with_one_store(size: u64) -> Self {
-        let (mut cluster, store) =
-            (Self::of_size(1, size).with_ordered_messages(), Arc::new(Store::new(Chance::new(1))));
+        let mut cluster = Self::of_size(1, size).with_ordered_messages();
+        let store = Arc::new(Store::new(Chance::new(1)));
         store.calm_down();
-        (cluster.settings.archived_beyond, cluster.settings.backups.new_nodes) = (Some(0), 1);
+        cluster.settings.archived_beyond = Some(0);
+        cluster.settings.backups.new_nodes = 1;
         Self { store: Some(store), ..cluster }
     }
 
@@ -86,7 +88,8 @@ impl Cluster {
             Arc::new(self.test.clone()),
             Arc::new(self.test.clone()),
         );
-        let (name, channels) = (BACKUP.to_owned(), Vec::new());
+        let name = BACKUP.to_owned();
+        let channels = Vec::new();
         let options =
             backup::Options { name, channels, keep: None, reads_back: true, timeout: TIMEOUT, seed: 1 };
         let interrupt = async {
@@ -107,7 +110,8 @@ impl Cluster {
 
 /// Takes a backup around `event`, and checks that its restore has all that was there before.
 fn expect_whole_backup(steps: u64, event: impl AsyncFnOnce(&Cluster)) {
-    let (cluster, mut archive) = (Cluster::with_one_store(3), None);
+    let cluster = Cluster::with_one_store(3);
+    let mut archive = None;
     let settings = cluster.settings.clone();
     cluster.play(async |cluster| {
         cluster.begin_before_split().await;
@@ -115,6 +119,7 @@ fn expect_whole_backup(steps: u64, event: impl AsyncFnOnce(&Cluster)) {
         cluster.back_up_around(steps, event(cluster)).await;
         archive = Some(cluster.own_archive());
     });
+
     let logs = tidelog_sim::backups::restore(archive.unwrap(), BACKUP, &settings).unwrap().logs;
     assert_eq!([KEPT, MOVED].map(|log| logs[&log].records.len()), [2, 2], "after {steps} steps");
     assert_eq!(logs[&MOVED].cursors.get(CURSOR), Some(&Offset(1)), "after {steps} steps");
@@ -148,6 +153,7 @@ fn the_leader_of_a_child_keeps_the_segments_that_its_parent_has_saved() {
                 leaders.iter().all(|(group, one)| node.leader(*group) == Some(*one))
             })
             .await;
+
         let trim = Command::Log { log: MOVED, command: LogCommand::SetLogStart { start: Offset(2) } };
         cluster.done(CHILD, trim, |outcome| matches!(outcome, Outcome::LogStartSet { .. })).await;
         // Ten passes of the task that deletes archived segments.
@@ -176,6 +182,7 @@ fn a_backup_without_the_child_is_not_completed() {
             };
             cluster.retried(ended).await
         };
+
         let BackupProgress::Saved { term, index } = take(PARENT, Vec::new()).await else {
             panic!("not saved")
         };
@@ -206,15 +213,18 @@ fn the_archive_gets_a_checkpoint_of_a_child_without_a_leader() {
 
 #[test]
 fn the_newest_state_has_the_newest_cursor_in_any_mix_of_checkpoints() {
-    let (cluster, mut source) = (Cluster::with_one_store(1), None);
+    let cluster = Cluster::with_one_store(1);
+    let mut source = None;
     let store = cluster.store.clone().unwrap();
     cluster.play(async |cluster| {
         let steps = cluster.split_in_steps().await;
         cluster.back_up_around(0, async {}).await;
         source = Some((steps, cluster.own_archive()));
     });
+
     let (steps, archive) = source.unwrap();
-    let (old, new) = (steps.before.checkpoints(), steps.done.checkpoints());
+    let old = steps.before.checkpoints();
+    let new = steps.done.checkpoints();
     let mut cluster = Cluster::with_one_store(1);
     cluster.nodes[0].sessions = 10;
     cluster.play(async |cluster| {
@@ -231,13 +241,16 @@ fn the_newest_state_has_the_newest_cursor_in_any_mix_of_checkpoints() {
             {
                 store.delete(&object.name).await.unwrap();
             }
+
             assert!(archive.checkpoints().await.unwrap().is_empty());
             for known in
                 old.iter().chain(new.iter().filter(|known| mix & (1 << known.group.get().min(2)) != 0))
             {
                 archive.store_checkpoint(None, known.group, known.applied, known.encode()).await.unwrap();
             }
-            let (name, has_child) = (format!("mix-{mix}"), mix >= 4);
+
+            let name = format!("mix-{mix}");
+            let has_child = mix >= 4;
             let wanted = Wanted {
                 channels: vec!["orders".to_owned()],
                 generation: None,
@@ -249,7 +262,8 @@ fn the_newest_state_has_the_newest_cursor_in_any_mix_of_checkpoints() {
                 dir: PathBuf::from("/"),
                 next_number: 0.into(),
             };
-            let (client, own) = (cluster.tool_client(), cluster.own_archive().id());
+            let client = cluster.tool_client();
+            let own = cluster.own_archive().id();
             let restored =
                 Box::pin(restore::run(&client, &archive, own, options, scratch, Arc::new(()))).await.unwrap();
             assert_eq!(cluster.copy_of_moved(&name), (4, Some(1 + u64::from(has_child))), "{name}");
@@ -266,9 +280,11 @@ fn an_import_has_the_records_and_the_newest_cursor_after_each_step() {
     Cluster::of_size(1, 1).play(async |cluster| {
         cluster.begin_before_split().await;
         for (number, image) in steps.all().into_iter().chain([&mixed]).enumerate() {
-            let (name, client) = (format!("copy-{number}"), cluster.tool_client());
+            let name = format!("copy-{number}");
+            let client = cluster.tool_client();
             let mut in_raft_log = Uncovered::default();
             image.after(|storage, dir| in_raft_log = uncovered(storage, dir, dir, NOW).unwrap());
+
             let source =
                 import::Source::open(image.disk.storage(), vec![DATA.into()], |_| Ok(in_raft_log.clone()))
                     .unwrap();

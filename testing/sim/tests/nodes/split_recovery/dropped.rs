@@ -98,9 +98,11 @@ fn record_obsolete(disk: &SimDisk, group: GroupId, log: LogId, end: u64, trimmed
     for offset in [end, trimmed] {
         content.put(&1_u32).put(&log).put(&offset);
     }
+
     let content = content.into_bytes();
     let file = [crc32c::crc32c(&content).to_le_bytes().as_slice(), &content[..]].concat();
-    let (storage, dir) = (disk.storage(), data().join("staging").join(group.to_string()));
+    let storage = disk.storage();
+    let dir = data().join("staging").join(group.to_string());
     create_dir_durably(storage.as_ref(), data(), &dir).unwrap();
     replace_file(storage.as_ref(), &dir.join("obsolete"), &file).unwrap();
 }
@@ -117,12 +119,14 @@ fn a_recovery_names_no_trim_beyond_that_of_the_group() {
         });
         Vec::from_iter(trims.iter().map(|trim| trim.to.get()))
     };
+
     let mut left = None;
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         let (group, _, log) = cluster.return_to_small_disk(Old::Trimmed).await;
         cluster.kill(2);
         left = Some((cluster.image(2, "with all records", 0), group, log));
     });
+
     let (whole, group, log) = left.unwrap();
     record_obsolete(&whole.disk, group, log, 5, 10);
     let without_hole = trim_of(&whole);
@@ -146,6 +150,7 @@ fn no_record_of_an_installed_snapshot_is_obsolete() {
             record_obsolete(&disk, group, log, 90, 90);
             cluster.start_without_links(log).await;
             assert!(cluster.has_dropped_old_records(log));
+
             cluster.links.join();
             // The first removal is that of the manifest's temporary file.
             let manifest = data().join("staging").join(group.to_string()).join("manifest");

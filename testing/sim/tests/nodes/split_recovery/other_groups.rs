@@ -17,6 +17,7 @@ fn around_rebuild(before: impl AsyncFnOnce(&Cluster), after: impl AsyncFnOnce(&C
         before(cluster).await;
         image = Some(cluster.image(0, "killed", 2));
     });
+
     let recovered = image.unwrap().without(&checkpoint_dir(PARENT)).recover_alone().after(|storage, dir| {
         let repeated = unsafe_recovery::examine(storage, dir, NOW);
         assert!(matches!(repeated, Err(RecoverError::NothingLost { .. })), "{repeated:?}");
@@ -44,12 +45,14 @@ fn a_consumer_group_goes_back_to_the_end_of_an_emptied_log() {
             cluster.move_cursor(PARENT, offset).await;
             cluster.image_at_rest("", 2).await;
         }
+
         let at = |offset| ConsumerOffset {
             offset: CommittedOffset(offset),
             leader_epoch: LeaderEpoch(1),
             metadata: String::new(),
         };
-        let (name, set) = ("billing".to_owned(), vec![(KEPT, at(2)), (MOVED, at(1))]);
+        let name = "billing".to_owned();
+        let set = vec![(KEPT, at(2)), (MOVED, at(1))];
         let command = ConsumerCommand::Commit { name, claim: 1, set, remove: Vec::new() };
         let commit = Command::Consumers { term: cluster.node(0).status(INTACT).unwrap().term, command };
         cluster.done(INTACT, commit, |outcome| *outcome == Outcome::ConsumersChanged).await;
@@ -66,12 +69,15 @@ fn a_consumer_group_goes_back_to_the_end_of_an_emptied_log() {
 /// of the producer, which had waited for the node. And a fenced transaction blocked readers until its timeout.
 #[test]
 fn a_transaction_that_was_open_cannot_commit() {
-    let (id, producer) = (|| "shop".to_owned(), ProducerEpoch { id: ProducerId(7), epoch: 0 });
+    let id = || "shop".to_owned();
+    let producer = ProducerEpoch { id: ProducerId(7), epoch: 0 };
     let before = async |cluster: &Cluster| {
         let is_current =
             |cluster: &Cluster| cluster.node(0).readers().apply_version(INTACT) == TEST_APPLY_VERSION;
         cluster.wait("the coordinator knows transactions", is_current).await;
-        let (time, spare) = (cluster.node(0).append_time(), Some(producer.id));
+
+        let time = cluster.node(0).append_time();
+        let spare = Some(producer.id);
         let joined = Joined { logs: [(KEPT, PARENT)].into(), ..Joined::default() };
         for command in [
             TransactionCommand::Init { id: id(), owner: None, named: None, timeout_ms: 600_000, spare, time },
@@ -81,9 +87,11 @@ fn a_transaction_that_was_open_cannot_commit() {
             cluster.done(INTACT, Command::Transactions(command), is_done).await;
         }
     };
+
     around_rebuild(before, async |cluster| {
-        let (end, rule, time) =
-            (TransactionEnd::Committed, EndRule::ByNumber(None), cluster.node(0).append_time());
+        let end = TransactionEnd::Committed;
+        let rule = EndRule::ByNumber(None);
+        let time = cluster.node(0).append_time();
         let commit = TransactionCommand::End { id: id(), producer, end, rule, spare: None, time };
         let outcome = cluster.submit(INTACT, Command::Transactions(commit)).await;
         assert_eq!(outcome, Some(Outcome::Refused(TransactionRefusal::Fenced.into())));

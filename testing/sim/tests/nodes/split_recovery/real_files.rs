@@ -12,8 +12,11 @@ use super::*;
 impl Image {
     /// Calls `tool` with a copy of the data directory. Returns that as the tool has left it.
     pub(super) fn after(&self, tool: impl FnOnce(&Arc<dyn Storage>, &Path)) -> Self {
-        let (dir, storage): (_, Arc<dyn Storage>) = (tempfile::tempdir().unwrap(), Arc::new(OsStorage));
-        let (real, before, disk) = (dir.path().join("data"), self.disk.fork(), SimDisk::new(1));
+        let dir = tempfile::tempdir().unwrap();
+        let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+        let real = dir.path().join("data");
+        let before = self.disk.fork();
+        let disk = SimDisk::new(1);
         let simulated = |disk: &SimDisk| {
             SimLog::open(disk.storage(), &data().join("raft"), SimLogOptions::default()).unwrap()
         };
@@ -26,6 +29,7 @@ impl Image {
             )
             .unwrap()
         };
+
         copy_dir(before.storage().as_ref(), data(), storage.as_ref(), &real);
         copy_raft_log(&simulated(&before), &of_server());
         tool(&storage, &real);
@@ -42,7 +46,8 @@ fn copy_dir(source: &dyn Storage, from: &Path, target: &dyn Storage, to: &Path) 
         return;
     }
     for entry in source.list(from).unwrap().into_iter().filter(|entry| entry.name != "reserve") {
-        let (from, to) = (from.join(&entry.name), to.join(&entry.name));
+        let from = from.join(&entry.name);
+        let to = to.join(&entry.name);
         if entry.kind == EntryKind::Directory {
             copy_dir(source, &from, target, &to);
         } else {
@@ -58,7 +63,8 @@ fn copy_raft_log(from: &dyn RaftLog, to: &dyn RaftLog) {
         let entries = log
             .span
             .map(|span| from.entries(group, span.first, RaftIndex(span.last.get() + 1), 16 << 20).unwrap());
-        let (entries, hard_state) = (entries.unwrap_or_default(), Some(log.hard_state));
+        let entries = entries.unwrap_or_default();
+        let hard_state = Some(log.hard_state);
         to.write(&[GroupWrite { replica: log.replica, entries, hard_state, ..GroupWrite::new(group) }], true)
             .unwrap();
     }

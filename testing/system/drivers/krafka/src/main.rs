@@ -16,7 +16,8 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 fn main() -> Result<(), Failure> {
     let servers = std::env::args().nth(1).ok_or("the first argument must have the addresses of the nodes")?;
-    let (runtime, mut workers) = (tokio::runtime::Runtime::new()?, Vec::new());
+    let runtime = tokio::runtime::Runtime::new()?;
+    let mut workers = Vec::new();
     for line in std::io::stdin().lock().lines() {
         let answer = match runtime.block_on(answer(&servers, &mut workers, &serde_json::from_str(&line?)?)) {
             Ok(result) => json!({ "ok": result }),
@@ -34,6 +35,7 @@ async fn answer(servers: &str, workers: &mut Vec<Worker>, request: &Value) -> Re
         workers.push(Worker::start(servers, request).await?);
         return Ok(json!(workers.len() - 1));
     }
+
     let number = usize::try_from(request["worker"].as_u64().ok_or("no worker")?)?;
     let worker = workers.get_mut(number).ok_or("unknown worker")?;
     match request["do"].as_str() {
@@ -88,6 +90,7 @@ impl Worker {
                 results.insert(record.partition.to_string(), json!(format!("{error:?}")));
             }
         }
+
         for (place, result) in self.consumer.commit().await? {
             let error = result.err().map(|error| format!("{error:?}"));
             results.entry(place.partition.to_string()).or_insert(json!(error));

@@ -71,6 +71,7 @@ impl Driver {
         if let Some(login) = login {
             client = secure(client, &serde_json::from_slice(&std::fs::read(login)?)?)?;
         }
+
         let client = client.backoff_config(retries).build().await?;
         Ok(Self { client, partitions: BTreeMap::new(), member: None })
     }
@@ -175,6 +176,7 @@ impl Driver {
                 }
             });
         }
+
         self.member = Some(Member { partitions, values });
         Ok(Value::Null)
     }
@@ -214,6 +216,7 @@ fn secure(client: ClientBuilder, login: &Value) -> Result<ClientBuilder, Failure
     for certificate in CertificateDer::pem_file_iter(setting("ca"))? {
         authorities.add(certificate?)?;
     }
+
     let tls = ClientConfig::builder().with_root_certificates(authorities).with_no_client_auth();
     let credentials = Credentials::new(setting("user"), setting("password"));
     let sasl = match setting("mechanism").as_str() {

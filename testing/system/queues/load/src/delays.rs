@@ -36,6 +36,7 @@ pub(crate) async fn fill(profile: &Path, channel: &str, schedule: Schedule) -> R
     if !schedule.is_ascending {
         fastrand::Rng::with_seed(SEED).shuffle(&mut numbers);
     }
+
     let record = |number: u32| {
         let due = TimestampMs(schedule.start_ms + i64::from(number) * 1_000 / schedule.rate);
         NewRecord::value(crate::numbered(number.into(), VALUE_BYTES)).deliver_at(due)
@@ -52,11 +53,13 @@ pub(crate) async fn work(
     workers: usize,
     fetch: u32,
 ) -> Result<()> {
-    let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), Vec::new());
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut tasks = Vec::new();
     for _ in 0..workers {
         let worker = native::connect(profile)?.worker(channel, WorkerOptions::new(group)).await?;
         tasks.push(accept_all(worker, fetch, Arc::clone(&stop)));
     }
+
     println!("null");
     std::thread::spawn(move || {
         drop(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
@@ -77,6 +80,7 @@ async fn accept_all(worker: Worker, fetch: u32, stop: Arc<AtomicBool>) -> Result
             }
             Err(error) => return Err(error.into()),
         };
+
         let arrived_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
         let numbers = jobs.iter().map(|job| crate::number_of(native::value_of(job), VALUE_BYTES));
         let numbers = numbers.collect::<Result<Vec<_>>>()?;

@@ -28,10 +28,13 @@ pub(crate) async fn store(
     records: impl Iterator<Item = NewRecord>,
 ) -> Result<()> {
     let producer = connect(profile)?.producer(channel, ProducerOptions::default()).await?;
-    let (mut sent, mut last) = (0, None);
+    let mut sent = 0;
+    let mut last = None;
     for record in records {
-        (sent, last) = (sent + 1, Some(producer.send(record).await?));
+        sent = sent + 1;
+        last = Some(producer.send(record).await?);
     }
+
     last.ok_or("there is no record to store")?.await?;
     producer.flush().await?;
     match producer.summary().records() {
@@ -58,7 +61,9 @@ pub(crate) async fn work(profile: &Path, channel: &str, group: &str, round: Roun
         let worker = client.worker(channel, WorkerOptions::new(group)).await?;
         workers.push(Working { worker, jobs: Vec::new() });
     }
-    let (mut measured, client) = (round.run(workers).await?, connect(profile)?);
+
+    let mut measured = round.run(workers).await?;
+    let client = connect(profile)?;
     rounds::confirm(measured.each_once()?, async || Ok(queue(&client, group).await?.start.get())).await?;
     Ok(measured.rate)
 }
@@ -103,10 +108,12 @@ impl Stepper for Working {
 /// The numbers of appended records are their offsets.
 impl Stepper for Producer {
     async fn step(&mut self, records: u32) -> Result<Vec<u64>> {
-        let (value, mut sent) = (rounds::value(0), Vec::new());
+        let value = rounds::value(0);
+        let mut sent = Vec::new();
         for _ in 0..records {
             sent.push(self.send(NewRecord::value(value.clone())).await?);
         }
+
         let delivered = try_join_all(sent).await?;
         Ok(delivered.iter().map(|delivered| delivered.offset.get()).collect())
     }

@@ -44,6 +44,7 @@ pub(crate) async fn fill(
         retention,
         ..stream::Config::default()
     };
+
     context.create_stream(config).await?;
     let subject = Subject::from(name);
     for first in (0..records).step_by(PUBLISHED_MAX as usize) {
@@ -72,11 +73,13 @@ pub(crate) async fn work(server: &str, name: &str, round: Round) -> Result<f64> 
         num_replicas: REPLICAS,
         ..pull::Config::default()
     };
+
     let mut consumer: PullConsumer = context.create_consumer_on_stream(config, name).await?;
     let cluster =
         consumer.info().await?.cluster.clone().filter(|cluster| cluster.replicas.len() + 1 == REPLICAS);
     let leader =
         cluster.and_then(|cluster| cluster.leader).ok_or("the consumer lacks a leader or a replica")?;
+
     // The name of a server is its port.
     let leader = format!("127.0.0.1:{leader}");
     let clients = try_join_all((0..round.connections).map(|_| async_nats::connect(&leader))).await?;
@@ -86,6 +89,7 @@ pub(crate) async fn work(server: &str, name: &str, round: Round) -> Result<f64> 
         let info = consumer.info().await?;
         Ok(info.delivered.stream_sequence.saturating_sub(info.num_ack_pending as u64))
     };
+
     rounds::confirm(measured.each_once()?, finished).await?;
     context.delete_consumer_from_stream(CONSUMER, name).await?;
     Ok(measured.rate)
@@ -123,7 +127,8 @@ struct Worker {
 
 impl Worker {
     async fn new(client: &Client, stream: &str) -> Result<Self> {
-        let (records, confirmations) = (Inbox::new(client).await?, Inbox::new(client).await?);
+        let records = Inbox::new(client).await?;
+        let confirmations = Inbox::new(client).await?;
         let fetches = format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}").into();
         Ok(Self { client: client.clone(), fetches, records, confirmations, replies: Vec::new() })
     }
@@ -131,22 +136,26 @@ impl Worker {
     /// Acknowledges the records that it has, and fetches so many. Waits for all answers.
     async fn accept_and_fetch(&mut self, records: u32) -> Result<Vec<u64>> {
         let Self { client, fetches, records: inbox, confirmations, replies } = self;
-        let (accepted, mut numbers) = (replies.len(), Vec::new());
+        let accepted = replies.len();
+        let mut numbers = Vec::new();
         for reply in replies.drain(..) {
             client
                 .publish_with_reply(reply, confirmations.subject.clone(), Bytes::from_static(b"+ACK"))
                 .await?;
         }
+
         if records > 0 {
             let expires = (WAIT_MAX - Duration::from_secs(1)).as_nanos();
             let request = format!(r#"{{"batch":{records},"expires":{expires}}}"#);
             client.publish_with_reply(fetches.clone(), inbox.subject.clone(), request.into()).await?;
         }
+
         for _ in 0..records {
             let message = inbox.next().await?;
             numbers.push(rounds::number(&message.payload)?);
             replies.push(message.reply.ok_or("a record has no subject for its acknowledgement")?);
         }
+
         for _ in 0..accepted {
             confirmations.next().await?;
         }

@@ -59,13 +59,16 @@ impl Round {
         if backlog < 2 * first {
             return Err(format!("the backlog has {backlog} records; this round needs {}", 2 * first).into());
         }
+
         let mut numbers = try_join_all(workers.iter_mut().map(|worker| worker.step(fetch))).await?.concat();
         try_join_all(workers.iter_mut().map(Stepper::finish)).await?;
-        let (asked, start) = (Arc::new(AtomicU64::new(first)), Instant::now());
+        let asked = Arc::new(AtomicU64::new(first));
+        let start = Instant::now();
         let tasks = workers.into_iter().map(|mut worker| {
             let asked = Arc::clone(&asked);
             tokio::spawn(async move {
-                let (mut numbers, records) = (Vec::new(), u64::from(fetch));
+                let mut numbers = Vec::new();
+                let records = u64::from(fetch);
                 while start.elapsed().as_secs_f64() < seconds
                     && asked.fetch_add(records, Ordering::Relaxed) + records <= backlog
                 {
@@ -78,11 +81,14 @@ impl Round {
                         worker.finish().await?;
                     }
                 }
+
                 worker.finish().await?;
                 Result::Ok((numbers, start.elapsed()))
             })
         });
-        let (before, mut elapsed) = (numbers.len(), Duration::ZERO);
+
+        let before = numbers.len();
+        let mut elapsed = Duration::ZERO;
         for result in try_join_all(tasks).await? {
             let (own, ended) = result?;
             numbers.extend(own);

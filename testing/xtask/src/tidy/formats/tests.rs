@@ -63,6 +63,7 @@ fn findings_after(changes: &[(&str, &str, &str)]) -> Vec<String> {
         ("engine/log/src/classifier/table.rs", TABLE.to_owned()),
         ("docs/formats/mark.md", PAGE.to_owned()),
     ];
+
     for (path, mut text) in files {
         for (_, from, to) in changes.iter().filter(|(target, _, _)| *target == path) {
             assert!(text.contains(from), "{path} has no {from:?}");
@@ -70,6 +71,7 @@ fn findings_after(changes: &[(&str, &str, &str)]) -> Vec<String> {
         }
         tree.insert(path, text.into_bytes());
     }
+
     tree.insert("engine/log/testdata/format-1/mark.bin", vec![0xff]);
     check(&tree).iter().map(ToString::to_string).collect()
 }
@@ -98,6 +100,7 @@ fn an_undocumented_entry_of_the_data_directory_is_found() {
         tree.insert("docs/formats/directory.md", row.as_bytes().to_vec());
         check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
+
     let expected = "repair.rs:2: formats: docs/formats/directory.md has no row for `repair`";
     let found = |row| page(row).iter().any(|finding| finding.contains(expected));
     assert!(found("| `recovery/` | reports, not `repair` | none |\n"));
@@ -129,6 +132,7 @@ fn a_change_of_the_source_without_the_document_is_found() {
         "the table ends at 16, but `MARK_BYTES` in engine/log/src/lib.rs is 20",
     );
     assert_found(&[(LIB, "b\"TIDEMARK\"", "b\"TIDEMORK\"")], "does not define the magic `TIDEMARK`");
+
     let swapped = [(LIB, "&self.base.to", "&self.other.to"), (LIB, "&self.length.to", "&self.base.to")];
     assert_found(&swapped, "`Mark::encode` in engine/log/src/lib.rs does not write `length`");
     assert_found(

@@ -40,7 +40,8 @@ pub(super) async fn around(
     often: bool,
     work: impl Future<Output = Result<()>>,
 ) -> Result<Seen> {
-    let (before, mut seen) = (look(nodes).await, Seen::default());
+    let before = look(nodes).await;
+    let mut seen = Seen::default();
     tokio::select! {
         done = work => done?,
         () = watch(nodes, &mut seen.during), if often => {}
@@ -54,22 +55,27 @@ pub(super) async fn around(
 
 /// Adds the periods with checkpoints to `during`. Never returns.
 async fn watch(nodes: &[ProfileNode], during: &mut Vec<Range<Instant>>) {
-    let (mut since, mut before) = (Instant::now(), look(nodes).await);
+    let mut since = Instant::now();
+    let mut before = look(nodes).await;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let (at, now) = (Instant::now(), look(nodes).await);
+        let at = Instant::now();
+        let now = look(nodes).await;
         let busy = now.iter().zip(&before).any(|(now, before)| {
             now.checkpoints > before.checkpoints
                 || now.checkpoints_running > 0
                 || before.checkpoints_running > 0
         });
+
         if busy {
             match during.last_mut() {
                 Some(last) if last.end >= since => last.end = at,
                 Some(_) | None => during.push(since..at),
             }
         }
-        (since, before) = (at, now);
+
+        since = at;
+        before = now;
     }
 }
 

@@ -33,7 +33,8 @@ impl QuorumSync {
         for node in 0..nodes {
             let mut disk = prefilled(&path.with_extension(node.to_string()))?;
             let (start, started) = sync_channel(1);
-            let (finished, batch) = (finished.clone(), batch.clone());
+            let finished = finished.clone();
+            let batch = batch.clone();
             let syncing = move || {
                 while started.recv().is_ok() && finished.send(disk.write_and_sync(&batch)).is_ok() {}
             };

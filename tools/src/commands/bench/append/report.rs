@@ -17,15 +17,18 @@ pub(super) fn report(
     baseline: &Baseline,
     seen: &Seen,
 ) -> Report {
-    let (mut during, mut outside) = (Vec::new(), Vec::new());
+    let mut during = Vec::new();
+    let mut outside = Vec::new();
     for Sample { ended, took } in &loaded.samples {
         let begun = *ended - *took;
         let met = seen.during.iter().any(|during| begun < during.end && *ended >= during.start);
         if met { &mut during } else { &mut outside }.push(*took);
     }
+
     let all = [during.as_slice(), &outside].concat();
     let p50 = |samples: &[Duration]| Percentiles::of(samples).map(|us| us.p50);
-    let (appended, sync) = (p50(&all).unwrap_or_default(), p50(&baseline.sync));
+    let appended = p50(&all).unwrap_or_default();
+    let sync = p50(&baseline.sync);
     let echoes =
         p50(&baseline.client_echo).unwrap_or_default() + p50(&baseline.peer_echo).unwrap_or_default();
     let with_echoes = |sync: f64| ratio(appended, sync + echoes);
@@ -39,6 +42,7 @@ pub(super) fn report(
         Report::latency("baseline: client echo", &baseline.client_echo),
         Report::latency("baseline: peer echo", &baseline.peer_echo),
     ];
+
     let report = Report::of("nodes", nodes)
         .with("clients", append.clients)
         .with("in_flight", append.in_flight)

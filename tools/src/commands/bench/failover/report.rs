@@ -84,7 +84,9 @@ mod tests {
         };
         let checked = Checked::new(&measured(&[300, 100, 200, 900]), ReadBack::default(), 4);
         let json = serde_json::to_value(&checked).unwrap();
-        let (kills, undisturbed) = (&json["pauses"][0], &json["pauses"][1]);
+        let kills = &json["pauses"][0];
+        let undisturbed = &json["pauses"][1];
+
         assert!(json["rounds"] == 4 && kills["p50_ms"] == 200.0 && kills["max_ms"] == 900.0, "{json}");
         assert!(undisturbed["max_ms"] == 3.0 && undisturbed["each_ms"][1] == 1.0, "{json}");
         assert!(checked.verdict().is_ok());

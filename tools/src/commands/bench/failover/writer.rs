@@ -135,6 +135,7 @@ async fn write(
             Err(_) => tokio::time::sleep(AFTER_FAILURE).await,
         }
     }
+
     // The ledger has the outcome of each record.
     drop(producer.close().await);
 }
@@ -175,6 +176,7 @@ mod tests {
             ledger.acknowledged(written, log, Offset(offset));
             values.push(ledger.record(written, log.generation).value);
         }
+
         let mut checker = Checker::new(log, &ledger);
         for (offset, number) in (0..).map(Offset).zip(numbers) {
             let value = values.get(*number).cloned().flatten();
@@ -186,6 +188,7 @@ mod tests {
                 headers: Vec::new(),
             });
         }
+
         let mut verdict = ReadBack::default();
         checker.finish().iter().for_each(|finding| verdict.add("load", 0, finding));
         (verdict.lost, verdict.duplicated, verdict.reordered, verdict.findings.len())

@@ -76,6 +76,7 @@ impl Kafka {
         if let Some((name, _)) = self.pid.iter().find(|(name, _)| uses(name) == 0) {
             return Some(format!("--pid names the cluster `{name}`, but no --servers has this name"));
         }
+
         let mut named = self.set.iter().filter_map(|(key, _)| key.rsplit_once(':'));
         let (name, _) = named.find(|(name, _)| uses(name) == 0)?;
         Some(format!("--set names the cluster `{name}`, but no --servers has this name"))

@@ -26,7 +26,8 @@ pub(super) fn text(title: &str, loads: &[(Load, Vec<Summary>)]) -> String {
         let width = summaries.iter().map(|summary| summary.cluster.len()).max().unwrap_or(0);
         for summary in summaries {
             let bar = "█".repeat(narrow(scaled(summary.median().unwrap_or(0), summaries, COLUMNS)));
-            let (cluster, columns) = (&summary.cluster, narrow(COLUMNS));
+            let cluster = &summary.cluster;
+            let columns = narrow(COLUMNS);
             lines.push(format!("  {cluster:width$}  {bar:columns$}  {}", summary.caption()));
         }
     }
@@ -39,6 +40,7 @@ pub(super) fn svg(title: &str, loads: &[(Load, Vec<Summary>)]) -> Drawn<String> 
     for (_, summaries) in loads {
         height += LOAD_HEIGHT + CLUSTER_HEIGHT * i32::try_from(summaries.len()).unwrap_or(0);
     }
+
     let size = (BAR_WIDTH + 2 * MARGIN.unsigned_abs(), height.unsigned_abs());
     picture::document(size, |area| draw(area, title, loads))
 }
@@ -47,6 +49,7 @@ fn draw(area: &Area<'_>, title: &str, loads: &[(Load, Vec<Summary>)]) -> Drawn<(
     let large = ("sans-serif", 20.0_f64).into_font().color(&INK);
     let small = ("sans-serif", 17.0_f64).into_font().color(&INK);
     area.draw_text(title, &large, (MARGIN, 16))?;
+
     let mut top = TITLE_HEIGHT;
     for (load, summaries) in loads {
         area.draw_text(&heading(load), &large, (MARGIN, top + 18))?;

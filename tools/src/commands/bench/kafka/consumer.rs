@@ -72,12 +72,14 @@ impl Consumer {
             unreachable!("the decoder gets the API of the request");
         };
         self.connection.check(ApiKey::Fetch, response.error_code, None)?;
+
         let mut results = response.responses.into_iter().flat_map(|topic| topic.partitions);
         let Some(result) = results.find(|result| result.partition_index == self.partition) else {
             let found = format!("no result for partition {}", self.partition);
             return Err(self.connection.malformed(found).into());
         };
         self.connection.check(ApiKey::Fetch, result.error_code, None)?;
+
         let first = self.offset;
         self.pass(&result.records.joined())?;
         Ok(Fetched {
@@ -118,6 +120,7 @@ impl Consumer {
                 return Err(self.connection.malformed(found).into());
             };
             let Some(rest) = bytes.get(size..) else { break };
+
             if u64::try_from(header.base_offset) != Ok(self.offset) {
                 let found = header.base_offset;
                 return Err(Fault::Gap { partition: self.partition, found, expected: self.offset });
@@ -144,6 +147,7 @@ impl Consumer {
             if !until.allows(asked_at, tally.requests) {
                 return Ok(tally);
             }
+
             let fetched = self.fetch().await?;
             self.check_end(&fetched, end)?;
             fetched.count_request(&mut tally);

@@ -64,6 +64,7 @@ pub(super) async fn measure(
         sleep_until(window.end).await;
         Ok::<_, Fault>(meter)
     };
+
     let traffic = async { tokio::try_join!(run.write(producers), following, trailing, metering) };
     let ended = timeout_at(window.end + RESPONSE_TIMEOUT, Box::pin(traffic)).await;
     let ((), _, log_starts, meter) = ended.map_err(|_| Fault::Unfinished)??;
@@ -110,6 +111,7 @@ impl Run<'_> {
         let mut waiting = producer.acknowledged..producer.acknowledged;
         let mut in_flight = VecDeque::<Range<u64>>::new();
         let mut unsent = BytesMut::new();
+
         while producer.acknowledged < self.schedule.measured.end {
             if unsent.is_empty() && !waiting.is_empty() && in_flight.len() < self.topic.load.depth {
                 let offsets = waiting.start..waiting.end.min(waiting.start + BATCH_RECORDS_MAX);
@@ -117,12 +119,14 @@ impl Run<'_> {
                 waiting.start = offsets.end;
                 in_flight.push_back(offsets);
             }
+
             let step = tokio::select! {
                 biased;
                 Ok(()) = announced.changed() => None,
                 step = producer.connection.exchange(&unsent) => Some(step?),
             };
             let mut recorder = self.recorder.borrow_mut();
+
             match step {
                 Some(Step::Sent(bytes)) => unsent.advance(bytes),
                 Some(Step::Received(frame)) => {
@@ -151,6 +155,7 @@ impl Run<'_> {
                 // Otherwise the consumer would wait for a lost record until the deadline.
                 consumer.check_end(&fetched, measured.end)?;
             }
+
             let mut recorder = self.recorder.borrow_mut();
             if fetched.offsets.end > measured.start {
                 fetched.count_request(&mut recorder.tally);
@@ -168,6 +173,7 @@ impl Run<'_> {
             if due >= self.schedule.window().end {
                 return Ok(log_start);
             }
+
             sleep_until(due).await;
             let asked_at = Instant::now();
             let fetched = consumer.fetch().await?;

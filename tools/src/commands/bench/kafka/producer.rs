@@ -130,10 +130,12 @@ impl Producer {
 
     /// Returns when all of its requests are acknowledged.
     async fn send(mut self, until: Until) -> Result<(Self, Tally), Fault> {
-        let (mut tally, mut in_flight) = (Tally::empty(), VecDeque::<Instant>::new());
+        let mut tally = Tally::empty();
+        let mut in_flight = VecDeque::<Instant>::new();
         let mut written = self.template.bytes().len();
         // A timer for each request would cost more.
         let mut watchdog = pin!(sleep(RESPONSE_TIMEOUT));
+
         loop {
             if written == self.template.bytes().len() && in_flight.len() < self.load.depth {
                 let now = Instant::now();
@@ -143,6 +145,7 @@ impl Producer {
                     written = 0;
                 }
             }
+
             let Some(&oldest) = in_flight.front() else { return Ok((self, tally)) };
             let unsent = self.template.bytes().get(written..).unwrap_or_default();
             let step = tokio::select! {
@@ -150,6 +153,7 @@ impl Producer {
                 step = self.connection.exchange(unsent) => Some(step?),
                 () = watchdog.as_mut() => None,
             };
+
             match step {
                 Some(Step::Sent(bytes)) => written += bytes,
                 Some(Step::Received(frame)) => {
@@ -180,7 +184,8 @@ impl Producer {
         records: u64,
         tally: &mut Tally,
     ) -> Result<Duration, Fault> {
-        let (mut batches, mut throttle_ms) = (0, 0);
+        let mut batches = 0;
+        let mut throttle_ms = 0;
         if let Response::Produce(response) = self.connection.decode(ApiKey::Produce, self.version, frame)? {
             for result in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
                 self.connection.check(ApiKey::Produce, result.error_code, result.error_message.as_deref())?;
@@ -189,6 +194,7 @@ impl Producer {
             throttle_ms = u64::try_from(response.throttle_time_ms).unwrap_or(0);
             tally.throttled += u64::from(throttle_ms > 0);
         }
+
         let expected = self.partitions.len();
         if batches != expected {
             return Err(self
@@ -196,6 +202,7 @@ impl Producer {
                 .malformed(format!("{batches} results for {expected} batches"))
                 .into());
         }
+
         self.acknowledged += records;
         Ok(Duration::from_millis(throttle_ms).min(THROTTLE_MAX))
     }
@@ -210,7 +217,9 @@ pub(super) async fn send_all(
     for producer in producers {
         tasks.spawn(producer.send(until));
     }
-    let (mut producers, mut sum) = (Vec::new(), Tally::empty());
+
+    let mut producers = Vec::new();
+    let mut sum = Tally::empty();
     while let Some(joined) = tasks.join_next().await {
         let (producer, tally) =
             joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;

@@ -56,6 +56,7 @@ impl Summary {
             values
         };
         let mut tally = Tally::empty();
+
         succeeded().for_each(|figures| tally.merge(&figures.tally));
         Self {
             cluster: cluster.to_owned(),
@@ -142,7 +143,8 @@ pub(super) struct Measured<'a> {
 
 impl<'a> Measured<'a> {
     pub(super) fn new(asked: &Kafka, rounds: &'a [Round]) -> Self {
-        let (mut loads, mut results) = (Vec::new(), Vec::new());
+        let mut loads = Vec::new();
+        let mut results = Vec::new();
         for &load in &asked.loads {
             let mut summaries: Vec<Summary> =
                 asked.servers.iter().map(|servers| Summary::new(&servers.name, load, rounds)).collect();
@@ -155,6 +157,7 @@ impl<'a> Measured<'a> {
             }
             loads.push((load, summaries));
         }
+
         let clusters = asked.servers.iter().map(|servers| {
             let settings = asked.settings(&servers.name);
             let settings: Vec<String> =
@@ -163,6 +166,7 @@ impl<'a> Measured<'a> {
                 .with("servers", servers.addresses.join(","))
                 .with("settings", settings.join(" "))
         });
+
         let report = Report::of("record_bytes", RECORD_BYTES)
             .with("warm_up_seconds", asked.warm_up_seconds)
             .with("seconds", asked.requests.is_none().then_some(asked.seconds))
@@ -170,13 +174,16 @@ impl<'a> Measured<'a> {
             .table("clusters", clusters)
             .table("rounds", rounds.iter().map(row))
             .table("results", results);
+
         let length = match asked.requests {
             Some(requests) => format!("{requests} requests per connection"),
             None => format!("{} s", asked.seconds),
         };
+
         // After a signal, only some loads or clusters may have the last round.
         let each = (asked.loads.len() * asked.servers.len()).max(1);
-        let (count, rest) = (rounds.len() / each, rounds.len() % each);
+        let count = rounds.len() / each;
+        let rest = rounds.len() % each;
         let unfinished = if rest > 0 { ", and one unfinished" } else { "" };
         let title = format!(
             "Records of {RECORD_BYTES} bytes, acks=all; medians; rounds: {count} of {length} each{unfinished}"

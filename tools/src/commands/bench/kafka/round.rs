@@ -49,6 +49,7 @@ pub(super) async fn measure(topic: &Topic<'_>, asked: &Kafka) -> Result<Figures,
     let pause = Duration::from_secs(asked.pause_seconds);
     retried(|| topic.create()).await?;
     sleep(pause).await;
+
     let ids = retried(|| topic.cluster.producer_ids(topic.load.producers)).await?;
     let (mut producers, leaders) = retried(|| start(topic, &ids)).await?;
 
@@ -96,6 +97,7 @@ async fn start(topic: &Topic<'_>, ids: &[ProducerEpoch]) -> Result<(Vec<Producer
             producers.push(Producer::open(topic, *id, &address, partitions).await?);
         }
     }
+
     let (producers, _) = send_all(producers, Until::Requests(1)).await?;
     check_same(&leaders, &topic.leaders().await?)?;
     Ok((producers, leaders))

@@ -145,6 +145,7 @@ impl Recorder {
         if !window.contains(&time) {
             return None;
         }
+
         let number = narrow((time - window.start).as_secs());
         let seconds = &mut self.timeline.seconds;
         seconds.resize(seconds.len().max(number + 1), Second::default());

@@ -44,14 +44,17 @@ impl Template {
         records: u64,
         id: ProducerEpoch,
     ) -> Self {
-        let (mut built, mut partition_data) = (Vec::new(), Vec::new());
+        let mut built = Vec::new();
+        let mut partition_data = Vec::new();
         for &index in partitions {
             let batch = random_batch(&(0..records), id, TimestampMs::ZERO).expect("a valid batch");
             partition_data.push(PartitionProduceData { index, records: Some(batch.bytes().clone()) });
             built.push(batch);
         }
+
         let frame = encode(version, 0, topic, partition_data);
-        let (mut batches, mut end) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut end = 0;
         for batch in &built {
             let (header, body) = batch.bytes().split_at(HEADER_BYTES);
             let gap = frame.windows(HEADER_BYTES).skip(end).position(|bytes| bytes == header);
@@ -59,6 +62,7 @@ impl Template {
             batches.push((at, crc32c(body)));
             end = at + batch.bytes().len();
         }
+
         let first = built.first().expect("a partition");
         let shifts =
             std::array::from_fn(|bit| crc32c_combine(1 << bit, 0, first.bytes().len() - HEADER_BYTES));
@@ -70,10 +74,12 @@ impl Template {
         put(&mut self.frame, CORRELATION_ID_AT, &correlation_id.to_be_bytes());
         let header =
             BatchHeader { base_timestamp: now.get(), max_timestamp: now.get(), ..self.header }.encode();
-        let (of_header, mut shifted) = (crc32c(header.split_at(PREFIX_BYTES).1), 0_u32);
+        let of_header = crc32c(header.split_at(PREFIX_BYTES).1);
+        let mut shifted = 0_u32;
         for (bit, shift) in self.shifts.iter().enumerate() {
             shifted ^= shift * ((of_header >> bit) & 1);
         }
+
         for &(at, of_records) in &self.batches {
             put(&mut self.frame, at, &header);
             put(&mut self.frame, at + CRC_AT, &(shifted ^ of_records).to_be_bytes());
@@ -115,11 +121,13 @@ pub(super) fn random_batch(
     time: TimestampMs,
 ) -> Result<Batch, BuildError> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    let (mut random, mut value) = (fastrand::Rng::new(), [0_u8; RECORD_BYTES]);
+    let mut random = fastrand::Rng::new();
+    let mut value = [0_u8; RECORD_BYTES];
     for _ in numbers.clone() {
         random.fill(&mut value);
         let _taken = builder.push(time, None, Some(value.as_slice()), &[])?;
     }
+
     // Sequence 0 follows `i32::MAX`.
     let first_sequence = i32::try_from(numbers.start % (1 << 31)).unwrap_or(0);
     builder.build(Some(ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence }))

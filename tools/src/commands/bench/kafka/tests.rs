@@ -97,7 +97,8 @@ impl Broker {
             }
             Request::InitProducerId(_) => {
                 self.producers += 1;
-                let (producer_id, producer_epoch) = (self.producers, 0);
+                let producer_id = self.producers;
+                let producer_epoch = 0;
                 let error_code = match (self.defect, producer_id) {
                     (Defect::Starting, 1) => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
                     (Defect::Starting, 2) => ErrorCode::BROKER_NOT_AVAILABLE,
@@ -137,13 +138,16 @@ impl Broker {
             isr_nodes: if shows(Defect::ReplicaBehind) { vec![1] } else { vec![1, 2] },
             ..Default::default()
         };
+
         let topics = request.topics.unwrap().into_iter().map(|topic| wire::MetadataResponseTopic {
             error_code: code(starts(1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             name: topic.name,
             partitions: (0..self.created.last().unwrap().num_partitions).map(partition).collect(),
             ..Default::default()
         });
-        let (host, port) = ("127.0.0.1".to_owned(), i32::from(self.port));
+
+        let host = "127.0.0.1".to_owned();
+        let port = i32::from(self.port);
         let brokers = vec![wire::MetadataResponseBroker { node_id: 1, host, port, rack: None }];
         wire::MetadataResponse { brokers, topics: topics.collect(), ..Default::default() }
     }
@@ -156,6 +160,7 @@ impl Broker {
         if let Some(third) = batches.get_mut(2) {
             third.truncate(100);
         }
+
         let partitions = vec![wire::PartitionData {
             partition_index: asked.partition,
             high_watermark: self.ends[&asked.partition],
@@ -174,9 +179,11 @@ impl Broker {
         let fails = shows(Defect::NewLeader, 1) || shows(Defect::Refusal, FAULTY_REQUEST);
         let error_code = code(fails, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         let mut partition_responses = Vec::new();
+
         for data in &request.topic_data[0].partition_data {
             let batch = Batch::parse(data.records.clone().unwrap(), BatchLimits::default()).unwrap();
-            let (header, index) = (batch.header(), data.index);
+            let header = batch.header();
+            let index = data.index;
             let next = self.sequences.entry((header.producer_id, index)).or_default();
             if header.base_sequence == *next {
                 *next += header.record_count;
@@ -187,12 +194,14 @@ impl Broker {
                     *end += i64::from(header.record_count);
                 }
             }
+
             partition_responses.push(wire::PartitionProduceResponse {
                 index,
                 error_code,
                 ..Default::default()
             });
         }
+
         let responses = vec![wire::TopicProduceResponse { partition_responses, ..Default::default() }];
         wire::ProduceResponse { responses, ..Default::default() }
     }
@@ -248,7 +257,8 @@ async fn bench(defect: Defect, line: &str) -> (Result<()>, Vec<Round>, Broker) {
     let line = line.replace("BROKER", &address);
     let asked = flags(&format!("--requests 10 --warm-up-seconds 0 --pause-seconds 0 {line}"));
     let clusters = Box::pin(reach(&asked)).await.unwrap();
-    let (mut rounds, mut current) = (Vec::new(), None);
+    let mut rounds = Vec::new();
+    let mut current = None;
     let done = Box::pin(run_rounds(&asked, &clusters, &mut rounds, &mut current)).await;
     let seen = std::mem::take(&mut *broker.lock().unwrap());
     (done, rounds, seen)
@@ -389,6 +399,7 @@ fn each_request_of_a_template_is_valid_in_each_version_also_where_the_sequence_w
             let data = &request.topic_data[0].partition_data;
             assert_eq!((data.len(), data[0].index, data[1].index), (2, 4, 9));
             assert_ne!(data[0].records, data[1].records);
+
             for one in data {
                 let batch = Batch::parse(one.records.clone().unwrap(), BatchLimits::default()).unwrap();
                 let header = batch.header();
@@ -411,6 +422,7 @@ fn a_summary_has_median_range_and_ratio_of_the_rounds_that_succeeded() {
         let result = figures.ok_or(Fault::NoLeader { partition: 0 });
         Round { number: 3, load: asked.loads[0], cluster: cluster.to_owned(), result }
     };
+
     let a = [Some(800), Some(100), Some(200)].map(|rate| round("a", rate));
     let b = [Some(400), None, Some(300)].map(|rate| round("b", rate));
     let rounds: Vec<Round> = a.into_iter().chain(b).chain([round("c", None)]).collect();
@@ -431,6 +443,7 @@ fn a_summary_has_median_range_and_ratio_of_the_rounds_that_succeeded() {
     ] {
         assert_eq!(column(name), expected, "{name}");
     }
+
     let caption = "300 records/s, 1.50 x, replicas: 3, 1 of 3 rounds failed";
     let text = measured.text();
     assert!(text.contains(&format!("\n  b  {:40}  {caption}\n", "█".repeat(15))), "{text}");

@@ -69,7 +69,8 @@ impl Cluster {
             let request = InitProducerIdRequest { transaction_timeout_ms: TIMEOUT_MS, ..Default::default() };
             let given = ask!(connection, InitProducerId, request);
             connection.check(ApiKey::InitProducerId, given.error_code, None)?;
-            let (id, epoch) = (given.producer_id, given.producer_epoch);
+            let id = given.producer_id;
+            let epoch = given.producer_epoch;
             if id < 0 || epoch < 0 {
                 return Err(connection.malformed(format!("the producer id {id} with epoch {epoch}")).into());
             }
@@ -110,6 +111,7 @@ async fn metadata(connection: &mut Connection, topic: Option<&str>) -> Result<Me
     if found.brokers.is_empty() {
         connection.check(ApiKey::Metadata, ErrorCode::LEADER_NOT_AVAILABLE, Some("it lists no brokers"))?;
     }
+
     for topic in &found.topics {
         connection.check(ApiKey::Metadata, topic.error_code, None)?;
     }
@@ -183,11 +185,13 @@ impl<'a> Topic<'a> {
             assignments: Vec::new(),
             configs: self.cluster.settings.iter().cloned().map(config).collect(),
         };
+
         let request =
             CreateTopicsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only: false };
         let mut connection = self.cluster.controller().await?;
         connection.version(ApiKey::CreateTopics)?;
         connection.version(ApiKey::DeleteTopics)?;
+
         let before = self.state.replace(State::Requested);
         let response = ask!(connection, CreateTopics, request);
         let result = response.topics.first().ok_or_else(|| connection.malformed("no topic".to_owned()))?;
@@ -213,6 +217,7 @@ impl<'a> Topic<'a> {
         for partition in 0..self.load.partitions {
             leaders.push(leader(&first, partition)?);
         }
+
         for (address, partitions) in by_broker(&leaders) {
             let own = metadata(&mut Connection::open(&address, CLIENT_ID, security).await?, Some(&self.name))
                 .await?;
@@ -231,6 +236,7 @@ impl<'a> Topic<'a> {
             timestamp: LATEST,
         };
         let mut ends = Vec::new();
+
         for (address, partitions) in by_broker(leaders) {
             let asked = partitions.iter().map(latest).collect();
             let topics = vec![ListOffsetsTopic { name: self.name.clone(), partitions: asked }];
@@ -239,6 +245,7 @@ impl<'a> Topic<'a> {
             let response = ask!(connection, ListOffsets, request);
             let results =
                 response.topics.first().map(|topic| topic.partitions.as_slice()).unwrap_or_default();
+
             for partition in partitions {
                 let Some(result) = results.iter().find(|result| result.partition_index == partition) else {
                     return Err(connection.malformed(format!("no offset for partition {partition}")).into());
@@ -269,6 +276,7 @@ impl<'a> Topic<'a> {
         let mut connection = self.cluster.controller().await?;
         let response = ask!(connection, DeleteTopics, request);
         let result = response.responses.first().ok_or_else(|| connection.malformed("no topic".to_owned()))?;
+
         // An earlier attempt has deleted it. But a topic that is only requested may still appear.
         if result.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION && self.state.get() == State::Created {
             return Ok(());

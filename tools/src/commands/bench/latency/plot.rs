@@ -31,6 +31,7 @@ fn draw(area: &Area<'_>, title: &str, run: &Run) -> Drawn<()> {
     if let Some(limit) = run.limit() {
         area.draw_text(&format!("The {} did not hold this rate.", json_name(limit)), &text, (560, 48))?;
     }
+
     // The wider line is below, so that both show where they are equal.
     let stages = [
         ("end to end", &run.received, PRIMARY.stroke_width(4), 48_i32),
@@ -38,15 +39,18 @@ fn draw(area: &Area<'_>, title: &str, run: &Run) -> Drawn<()> {
     ];
     let records = run.schedule.measured();
     let mut lines = Vec::new();
+
     for (name, stage, style, top) in stages {
         area.draw(&PathElement::new(vec![(20, top + 6), (44, top + 6)], style))?;
         area.draw_text(&format!("{name}: {}", extreme(stage)), &text, (52, top))?;
         lines.push((points(stage, records), style));
     }
+
     let (nines, right) = percentile_ticks(records);
     let latencies: Vec<f64> = lines.iter().flat_map(|(line, _)| line).map(|(_, us)| *us).collect();
     let ticks = latency_ticks(&latencies);
-    let (bottom, top) = (ticks.first().copied().unwrap_or(1.0), ticks.last().copied().unwrap_or(2.0));
+    let bottom = ticks.first().copied().unwrap_or(1.0);
+    let top = ticks.last().copied().unwrap_or(2.0);
     let mut chart = ChartBuilder::on(area)
         .margin(12)
         .margin_top(104)
@@ -57,6 +61,7 @@ fn draw(area: &Area<'_>, title: &str, run: &Run) -> Drawn<()> {
             (1.0_f64..right).log_scale().with_key_points(nines),
             (bottom..top).log_scale().with_key_points(ticks),
         )?;
+
     chart
         .configure_mesh()
         .bold_line_style(GRID)
@@ -93,7 +98,8 @@ pub(super) fn points(stage: &Stage, records: u64) -> Vec<Point> {
 
 /// The places of p0, p50, p90, p99 and so on, and the last of them. No line goes beyond it.
 fn percentile_ticks(records: u64) -> (Vec<f64>, f64) {
-    let (mut ticks, mut last) = (vec![1.0, 2.0, 10.0], 10_u64);
+    let mut ticks = vec![1.0, 2.0, 10.0];
+    let mut last = 10_u64;
     while last * ABOVE_MIN < records {
         last *= 10;
         ticks.push(float(last));

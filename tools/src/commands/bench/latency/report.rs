@@ -50,9 +50,11 @@ impl Measured {
             .with("unexpected", run.received.unexpected)
             .with("rate_held", limit.is_none())
             .with("limited_by", limit.map(json_name));
+
         if let Some(limit) = limit {
             report = report.with("note", note(limit));
         }
+
         let Latency { rate, record_bytes, seconds, partitions, .. } = asked;
         let title = format!(
             "{rate} records/s of {record_bytes} bytes for {seconds} s; partitions: {partitions}, replicas: {replicas}"
@@ -68,10 +70,13 @@ impl Measured {
             let broken = format!("consumers got {count} records twice, out of order, or from another writer");
             return Err(CliError::GuaranteeBroken { broken });
         }
-        let (unacknowledged, unreceived) = (acknowledged.missing(), received.missing());
+
+        let unacknowledged = acknowledged.missing();
+        let unreceived = received.missing();
         if unacknowledged == 0 && unreceived == 0 {
             return Ok(());
         }
+
         let first_error = acknowledged.first_error.as_deref().or(received.first_error.as_deref());
         let cause = first_error.unwrap_or("the time of --drain-seconds has passed").to_owned();
         Err(CliError::RecordsMissing { due: schedule.records(), unacknowledged, unreceived, cause })

@@ -117,7 +117,8 @@ impl Stage {
 
     /// The latency of the record that has `above` records above it. `None` if that record is missing.
     pub(super) fn below(&self, above: u64) -> Option<Duration> {
-        let (rank, count) = (self.schedule.measured().saturating_sub(above), self.latencies.len());
+        let rank = self.schedule.measured().saturating_sub(above);
+        let count = self.latencies.len();
         // The histogram rounds ranks up. Half a rank less keeps the error of the division from adding one.
         let at_rank = || self.latencies.value_at_quantile((float(rank) - 0.5) / float(count));
         (1..=count).contains(&rank).then(|| Duration::from_micros(at_rank()).min(self.slowest))
@@ -159,12 +160,14 @@ impl Recorder {
             self.stage.unexpected += 1;
             return;
         }
+
         let latency = now.saturating_sub(schedule.due(number));
         self.next = number + self.partitions;
         self.stage.count += 1;
         self.stage.ended = now;
         self.stage.fastest = self.stage.fastest.min(latency);
         self.last = latency;
+
         let remaining = schedule.records() - number;
         if remaining <= schedule.measured() {
             self.stage.latencies += u64::try_from(latency.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
@@ -209,11 +212,13 @@ pub(super) enum Sent {
 /// Sends all records of `schedule`, none before it is due. Returns when they were sent, and how long they
 /// waited for space in total.
 pub(super) fn generate(schedule: Schedule, sink: &mut impl Sink) -> Result<(Stage, Duration)> {
-    let (mut sent, mut blocked) = (Recorder::new(schedule, 0, 1), Duration::ZERO);
+    let mut sent = Recorder::new(schedule, 0, 1);
+    let mut blocked = Duration::ZERO;
     for number in 0..schedule.records() {
         if let Some(early) = schedule.due(number).checked_sub(sink.now()) {
             sink.pause(early);
         }
+
         let now = sink.now();
         match sink.send(number)? {
             Sent::Queued { waited } => blocked += waited,

@@ -62,6 +62,7 @@ impl Sink for Fake {
         if self.now > self.deadline {
             return Ok(Sent::TimeUp);
         }
+
         self.cluster_free = turn + self.model.cluster;
         self.consumer_free = turn.max(self.consumer_free) + self.model.consumer;
         if turn <= self.deadline {
@@ -83,8 +84,10 @@ impl Model {
             acknowledged: Recorder::new(SCHEDULE, 0, 1),
             received: Recorder::new(SCHEDULE, 0, 1),
         };
+
         let (sent, blocked) = generate(SCHEDULE, &mut fake).unwrap();
-        let (acknowledged, received) = (fake.acknowledged.finish(), fake.received.finish());
+        let acknowledged = fake.acknowledged.finish();
+        let received = fake.received.finish();
         Run { schedule: SCHEDULE, sent, blocked, acknowledged, received }
     }
 }
@@ -95,6 +98,7 @@ fn reported(run: Run) -> (Measured, Value) {
         #[command(flatten)]
         asked: Latency,
     }
+
     let line = Line::try_parse_from(["latency", "--seconds", "10", "--warm-up-seconds", "1"]).unwrap();
     let measured = Measured::new(&line.asked, 3, run);
     let json = serde_json::to_value(&measured).unwrap();
@@ -109,9 +113,11 @@ fn a_stall_shows_in_every_record_that_was_due_during_it() {
 
         // The last of these has 1 ms, so no other record is late.
         for above in 0..=1000 {
-            let (found, exact) = (run.acknowledged.below(above).unwrap(), ms(1001 - above));
+            let found = run.acknowledged.below(above).unwrap();
+            let exact = ms(1001 - above);
             assert!(exact <= found && found <= exact + exact / 100, "{found:?} instead of {exact:?}");
         }
+
         assert_eq!(run.received.below(0), Some(ms(1002)));
         assert_eq!(run.limit(), None, "the cluster has caught up");
     }
@@ -119,7 +125,8 @@ fn a_stall_shows_in_every_record_that_was_due_during_it() {
 
 #[test]
 fn the_percentiles_of_merged_partitions_err_upwards_by_less_than_one_percent() {
-    let (latency, last) = (|number: u64| Duration::from_micros(number * number * 7), SCHEDULE.records() - 1);
+    let latency = |number: u64| Duration::from_micros(number * number * 7);
+    let last = SCHEDULE.records() - 1;
     let [even, odd] = [0, 1].map(|partition| {
         let mut recorder = Recorder::new(SCHEDULE, partition, 2);
         for number in (u64::from(partition)..=last).step_by(2) {
@@ -127,9 +134,11 @@ fn the_percentiles_of_merged_partitions_err_upwards_by_less_than_one_percent() {
         }
         recorder.finish()
     });
+
     let all = even.merge(odd);
     for above in (0..SCHEDULE.measured()).step_by(9) {
-        let (found, exact) = (all.below(above).unwrap(), latency(last - above));
+        let found = all.below(above).unwrap();
+        let exact = latency(last - above);
         assert!(exact <= found && found <= exact + exact / 100, "{found:?} instead of {exact:?}");
     }
     assert_eq!((all.latencies.len(), all.below(0)), (SCHEDULE.measured(), Some(latency(last))));
@@ -150,7 +159,8 @@ fn the_report_leaves_out_the_warm_up_and_percentiles_with_too_few_records() {
 
 #[test]
 fn a_rate_that_is_not_held_is_reported_with_the_part_that_was_too_slow() {
-    let (fast, slow) = (Model::default(), Duration::from_micros(1050));
+    let fast = Model::default();
+    let slow = Duration::from_micros(1050);
     let half = Duration::from_micros(500);
     for (model, limit) in [
         (Model { generator: slow, ..fast.clone() }, Some("generator")),
@@ -182,6 +192,7 @@ fn records_that_never_arrive_fail_the_run_and_rank_above_all_others() {
         assert!(json["never_sent"] == never_sent && json["limited_by"] == "cluster", "{json}");
         let row = &json["latencies"][1];
         assert!(row["p90_us"] == 1000.0 && row["p99_us"].is_null() && row["max_us"].is_null(), "{json}");
+
         let error = measured.verdict().unwrap_err();
         assert!(
             matches!(error, CliError::RecordsMissing { unacknowledged: 500, unreceived: 500, .. }),
@@ -233,6 +244,7 @@ fn the_picture_has_labelled_axes_and_only_supported_percentiles() {
     for text in texts.into_iter().chain(["0", "90", "99", "99.9", "1", "1000"]) {
         assert!(has(text), "{text}: {svg}");
     }
+
     assert!(!has("99.99") && !svg.contains("did not hold") && svg.ends_with("</style>\n</svg>\n"), "{svg}");
     let colours = svg.split('"').filter(|value| value.starts_with('#'));
     for colour in colours {

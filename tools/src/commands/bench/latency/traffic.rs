@@ -62,13 +62,17 @@ pub(super) async fn run(asked: &Latency, writer: &Client, reader: &Client, chann
     for partition in 0..asked.partitions {
         probes.push(producer.send(numbered(NO_NUMBER, partition, &filler)).await?);
     }
+
     let open = |probe: Delivery| consumer_after(probe, reader.clone(), channel.to_owned());
     let consumers = each(probes, OPENED_AT_ONCE, open).await?;
 
     let start = Instant::now();
     let deadline = start + schedule.length() + Duration::from_secs(asked.drain_seconds);
     let window = Window { start, deadline };
-    let (mut queues, mut acknowledging, mut following) = (Vec::new(), JoinSet::new(), JoinSet::new());
+    let mut queues = Vec::new();
+    let mut acknowledging = JoinSet::new();
+    let mut following = JoinSet::new();
+
     for (partition, consumer) in (0..asked.partitions).zip(consumers) {
         let recorder = || Recorder::new(schedule, partition, asked.partitions);
         let (queue, unanswered) = mpsc::channel(UNANSWERED_MAX);
@@ -76,6 +80,7 @@ pub(super) async fn run(asked: &Latency, writer: &Client, reader: &Client, chann
         acknowledging.spawn(acknowledge(unanswered, recorder(), window));
         following.spawn(follow(consumer, recorder(), window));
     }
+
     let mut sender = Sender { runtime: Handle::current(), start, producer, filler, queues };
     let generating = tokio::task::spawn_blocking(move || generate(schedule, &mut sender));
     let merged = |stages: Vec<Stage>| stages.into_iter().fold(Stage::empty(schedule), Stage::merge);

@@ -100,19 +100,23 @@ pub(super) async fn verify(
     for replica in replicas {
         by_node.entry(replica.node).or_default().push(replica);
     }
+
     let read_all = async |replicas: Vec<Replica>| {
-        let (mut found, mut missing) = (Bytes::default(), Vec::new());
+        let mut found = Bytes::default();
+        let mut missing = Vec::new();
         for replica in replicas {
             match read(client, &replica, rate, &mut found, |records| bar.inc(records)).await {
                 Ok(()) => found.replicas += 1,
                 Err(why) => {
-                    let (log, side) = (replica.name, format!("node {}", replica.node));
+                    let log = replica.name;
+                    let side = format!("node {}", replica.node);
                     missing.push(Missing { log, side, why });
                 }
             }
         }
         (found, missing)
     };
+
     let mut all = Bytes::default();
     for (found, lacking) in join_all(by_node.into_values().map(read_all)).await {
         all.replicas += found.replicas;
@@ -121,6 +125,7 @@ pub(super) async fn verify(
         all.compacted.extend(found.compacted);
         missing.extend(lacking);
     }
+
     bar.finish_and_clear();
     all.compare_compacted();
     all.damaged.sort_by(|a, b| (&a.log, a.node, a.start).cmp(&(&b.log, b.node, b.start)));
@@ -135,10 +140,13 @@ async fn read(
     found: &mut Bytes,
     progress: impl Fn(u64),
 ) -> Result<(), String> {
-    let (mut at, mut short) = (replica.start, 0);
+    let mut at = replica.start;
+    let mut short = 0;
     let mut states = BTreeSet::new();
     let mut dropped = 0_u64;
-    let (mut contents, damaged) = (0_u64, found.damaged.len());
+    let mut contents = 0_u64;
+    let damaged = found.damaged.len();
+
     while at < replica.end {
         let begun = Instant::now();
         let verified = client.admin().verify(replica.node, replica.log, at).await;
@@ -149,6 +157,7 @@ async fn read(
         found.bytes = found.bytes.saturating_add(bytes);
         found.add(replica, bad);
         dropped = dropped.saturating_add(part.dropped_offsets);
+
         if next <= at {
             // A replica that restarts for a repair is shorter until it has applied its last entries
             // again.
@@ -159,6 +168,7 @@ async fn read(
             sleep(SHORT_PAUSE).await;
             continue;
         }
+
         short = 0;
         progress(next.min(replica.end).get().saturating_sub(at.get()));
         at = next;
@@ -166,17 +176,20 @@ async fn read(
             sleep_until(begun + time_of(bytes, rate)).await;
         }
     }
+
     if dropped > 0 {
         return Err(format!(
             "it has dropped {dropped} obsolete offsets to make space, and waits for a snapshot (see `tidelog health`)"
         ));
     }
+
     // While a replica compacts, its contents change.
     if let (1, Some((compacted_to, tombstones_to))) = (states.len(), states.pop_first())
         && found.damaged.len() == damaged
         && compacted_to > Offset::ZERO
     {
-        let (log, start) = (replica.name.clone(), replica.start);
+        let log = replica.name.clone();
+        let start = replica.start;
         found.compacted.push((Compacted { log, start, compacted_to, tombstones_to }, contents));
     }
     Ok(())
@@ -197,11 +210,14 @@ impl Bytes {
                     && last.end == start
                     && last.refused == refused
             });
+
             if let Some(before) = before {
                 before.end = end;
                 continue;
             }
-            let (log, node) = (replica.name.clone(), replica.node);
+
+            let log = replica.name.clone();
+            let node = replica.node;
             self.damaged.push(Damaged { log, node, start, end, refused });
         }
     }
@@ -227,10 +243,14 @@ impl Bytes {
             );
             format!("log {log}: offsets {start}..{end} on node {node}: {why}")
         };
+
         let mut lines: Vec<String> = self.damaged.iter().map(line).collect();
         let differs = |log: &String| format!("log {log}: the compacted records DIFFER between replicas");
         lines.extend(self.differ.iter().map(differs));
-        let (bytes, replicas, ranges) = (self.bytes, self.replicas, self.damaged.len());
+
+        let bytes = self.bytes;
+        let replicas = self.replicas;
+        let ranges = self.damaged.len();
         lines.push(format!("verified {bytes} bytes of {replicas} replicas; damaged ranges: {ranges}"));
         lines
     }
@@ -245,13 +265,15 @@ mod tests {
     #[test]
     fn a_damaged_range_across_two_pieces_is_listed_once() {
         let log = LogId { generation: Generation(1), partition: Partition(0) };
-        let (start, end) = (Offset(0), Offset(100));
+        let start = Offset(0);
+        let end = Offset(100);
         let replica = Replica { node: NodeId(1), name: "flights/0".to_owned(), log, start, end };
         let bad = |start, end| BadRange { start: Offset(start), end: Offset(end), refused: None };
         let mut found = Bytes::default();
         found.add(&replica, vec![bad(10, 20), bad(40, 50)]);
         found.add(&replica, vec![bad(50, 60)]);
         found.add(&Replica { node: NodeId(2), ..replica }, vec![bad(60, 61)]);
+
         let lines = found.lines();
         assert_eq!(lines.len(), 4, "{lines:?}");
         assert_eq!(lines[1], "log flights/0: offsets 40..60 on node 1: damaged");
@@ -260,7 +282,8 @@ mod tests {
     #[test]
     fn replicas_that_have_compacted_equally_far_must_have_the_same_records() {
         let state = |to| {
-            let (log, start) = ("flights/0".to_owned(), Offset(0));
+            let log = "flights/0".to_owned();
+            let start = Offset(0);
             Compacted { log, start, compacted_to: Offset(to), tombstones_to: Offset(0) }
         };
         let differ = |compacted| {

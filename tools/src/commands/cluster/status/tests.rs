@@ -75,6 +75,7 @@ fn differences_between_intended_and_actual_members_are_in_progress() {
         voters: vec![ReplicaId(1), ReplicaId(2)],
         learners: vec![ReplicaId(3)],
     };
+
     let nodes =
         vec![member(0, NodeState::Active), member(1, NodeState::Draining), member(2, NodeState::Joining)];
     let found = view(Some(&cluster(nodes, vec![group])), &Answers::new(), &[]);
@@ -106,6 +107,7 @@ fn a_node_that_is_down_or_not_ready_and_a_planned_step_are_in_progress() {
     ]);
     let planned = ["group 4: a new replica on node 3".to_owned()];
     let found = view(Some(&cluster(nodes, Vec::new())), &answers, &planned);
+
     assert_eq!(
         found.in_progress,
         [
@@ -114,6 +116,7 @@ fn a_node_that_is_down_or_not_ready_and_a_planned_step_are_in_progress() {
             "next: group 4: a new replica on node 3",
         ]
     );
+
     let expires = found.nodes.iter().map(|node| node.certificate_expires.as_deref());
     assert_eq!(expires.collect::<Vec<_>>(), [Some("never"), Some("never"), None]);
 }
@@ -130,12 +133,14 @@ fn without_a_meta_leader_the_reports_of_the_nodes_are_shown() {
         (NodeId(2), no_answer()),
     ]);
     let found = view(None, &answers, &[]);
+
     assert_eq!(found.without_leader, [GroupId(0)]);
     assert_eq!(found.groups.get(1).and_then(|group| group.leader), Some(NodeId(0)));
     let text = found.text();
     for expected in ["lost-quorum.md", "42 (term 6)", "candidate", "node 2 does not answer"] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
+
     let with_error: Vec<&str> = text.lines().filter(|line| line.contains("E3104")).collect();
     assert!(
         with_error.len() == 2 && with_error.iter().all(|line| line.starts_with("node ")),
@@ -155,6 +160,7 @@ fn an_old_catalogue_names_no_leader() {
         voters: vec![ReplicaId(1)],
         learners: Vec::new(),
     };
+
     let answers = Answers::from([
         (NodeId(0), Ok(report(&nodes[0], false, vec![replica(0, ReplicaRole::Follower)]))),
         (NodeId(1), no_answer()),
@@ -177,6 +183,7 @@ fn an_old_catalogue_hides_no_reports() {
         ),
         (NodeId(1), no_answer()),
     ]);
+
     let empty = ClusterInfo { current: false, ..cluster(Vec::new(), Vec::new()) };
     let found = view(Some(&empty), &answers, &[]);
     assert_eq!(found.nodes.iter().map(|node| node.id).collect::<Vec<_>>(), [NodeId(0), NodeId(1)]);
@@ -184,7 +191,8 @@ fn an_old_catalogue_hides_no_reports() {
 
     // The old catalogue knows an earlier replica of the group.
     let wanted = WantedReplica { replica: ReplicaId(7), node: NodeId(0), want: Want::Voter };
-    let (wanted, voters) = (vec![wanted], vec![ReplicaId(7)]);
+    let wanted = vec![wanted];
+    let voters = vec![ReplicaId(7)];
     let meta = MemberGroup { group: GroupId::META, leader: None, wanted, voters, learners: Vec::new() };
     let old = ClusterInfo { current: false, ..cluster(vec![member(0, NodeState::Active)], vec![meta]) };
     let found = view(Some(&old), &answers, &[]);

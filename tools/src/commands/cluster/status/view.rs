@@ -123,6 +123,7 @@ impl Answer for View {
             let head = ["group", "leader", "members (node: role)", "as intended"];
             table(&head, self.groups.iter().map(GroupView::row))
         };
+
         let silent = silent_nodes(self.nodes.iter().map(|node| (node.id, &node.error)));
         let in_progress = match self.in_progress.is_empty() {
             true => "no change is in progress".to_owned(),
@@ -144,7 +145,8 @@ impl NodeView {
             (Some(NodeState::Active), Some(true)) => "drained".to_owned(),
             (state, _) => or_dash(state.map(json_name)),
         };
-        let (apply, replicas) = (or_dash(self.apply_version), or_dash(self.replicas));
+        let apply = or_dash(self.apply_version);
+        let replicas = or_dash(self.replicas);
         let [version, expires, native] =
             [&self.version, &self.certificate_expires, &self.native].map(|text| or_dash(text.as_ref()));
         row(&[&self.id, &state, &ready, &version, &apply, &or_dash(self.leads), &replicas, &expires, &native])

@@ -64,6 +64,7 @@ mod tests {
         assert_eq!(again(Some(first)).wait, FIRST_WAIT);
         let second = again(after(first, 1));
         assert_eq!((second.limit(now + FIRST_WAIT), second.limit(now + FIRST_WAIT * 2)), (Some(1), None));
+
         let overtaken = after(second, LIMITED_TAKES_MAX);
         assert_eq!(overtaken.unwrap().limit(now), None);
         assert_eq!(again(overtaken).wait, FIRST_WAIT * 4);

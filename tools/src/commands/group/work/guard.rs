@@ -104,7 +104,9 @@ pub(crate) async fn run() -> io::Result<()> {
     // The handlers stay until the process ends.
     drop(interrupted());
     io::Write::write_all(&mut io::stdout(), b"\n")?;
-    let (mut jobs, mut searches) = (BTreeMap::new(), JoinSet::new());
+
+    let mut jobs = BTreeMap::new();
+    let mut searches = JoinSet::new();
     let result = follow_worker(&mut jobs, &mut searches).await;
     if !jobs.is_empty() {
         let marks = jobs.keys().copied().collect();
@@ -113,13 +115,15 @@ pub(crate) async fn run() -> io::Result<()> {
         sleep(TICK).await;
         searches.spawn_blocking(move || kill_marked(&marks));
     }
+
     searches.join_all().await;
     result
 }
 
 /// Reads the worker's lines until they end, and kills jobs at their deadlines.
 async fn follow_worker(jobs: &mut BTreeMap<u64, Watched>, searches: &mut JoinSet<()>) -> io::Result<()> {
-    let (mut lines, mut ticks) = (BufReader::new(tokio::io::stdin()).lines(), interval(TICK));
+    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

@@ -24,7 +24,8 @@ pub(crate) async fn run() -> Result<()> {
 }
 
 async fn reap() -> io::Result<Infallible> {
-    let (mut stop, mut children) = (Box::pin(interrupted()), signal(SignalKind::child())?);
+    let mut stop = Box::pin(interrupted());
+    let mut children = signal(SignalKind::child())?;
     let worker = Pid::from_child(&Command::new(env::current_exe()?).args(env::args_os().skip(1)).spawn()?);
     loop {
         while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {

@@ -99,6 +99,7 @@ impl Supervisor {
         if has_succeeded && errors.is_done && self.offers_accept.swap(false, Ordering::SeqCst) {
             return Ended { job, verdict: None, reason: String::new() };
         }
+
         let exit_code = if let Cause::Exit(Ok(status)) = &cause { status.code() } else { None };
         let (kind, message) = self.judge(cause);
         let acknowledging =
@@ -115,11 +116,15 @@ impl Supervisor {
                 () = self.stop.reached(Phase::Finishing) => return Err("not started before the stop".to_owned()),
             };
         }
-        let (mark, supervisor, copy) = (fastrand::u64(..), self.clone(), job.clone());
+
+        let mark = fastrand::u64(..);
+        let supervisor = self.clone();
+        let copy = job.clone();
         let starting = async {
             self.guard.watch(mark, None, after(GUARD_PERCENT, job, asked)).await?;
             spawn_blocking(move || supervisor.launcher.start(&copy, mark)).await?
         };
+
         match starting.await {
             Ok(process) => Ok((process, asked)),
             Err(source) => {
@@ -149,6 +154,7 @@ impl Supervisor {
             () = self.stop.reached(Phase::Killing) => return Cause::Stop,
             never = terminating => match never {},
         };
+
         let doubt = status.as_ref().ok().and_then(|status| doubt_after(*status));
         let settling = async {
             process.linger().await;
@@ -156,6 +162,7 @@ impl Supervisor {
                 timeout(doubt, self.stop.reached(Phase::Finishing)).await.unwrap_or_default();
             }
         };
+
         tokio::select! {
             biased;
             // The guard may have killed the job while the worker was paused.
@@ -231,13 +238,16 @@ impl Supervisor {
             AcknowledgeType::Release { .. } => (JobOutcome::Released, true),
             AcknowledgeType::Return | AcknowledgeType::Renew => (JobOutcome::Returned, false),
         };
-        let (jobs, mut is_repeated) = (slice::from_ref(&job), false);
+
+        let jobs = slice::from_ref(&job);
+        let mut is_repeated = false;
         let (verdict, error) = loop {
             let result = if is_failure {
                 Box::pin(self.worker.fail(jobs, kind, report.clone())).await
             } else {
                 Box::pin(self.worker.acknowledge(jobs, kind)).await
             };
+
             match result {
                 Ok(()) => break (verdict, None),
                 // The earlier attempt may have ended the lock. The record comes back in any case.
@@ -251,6 +261,7 @@ impl Supervisor {
                 }
                 Err(_) => {}
             }
+
             is_repeated = true;
             sleep(PAUSE).await;
         };

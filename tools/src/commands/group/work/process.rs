@@ -58,7 +58,8 @@ pub(super) struct Launcher {
 
 /// Raises the limit of open files, if it is too low for so many `jobs`. Each needs two.
 pub(super) fn allow_files_for(jobs: u32) {
-    let (Rlimit { current, maximum }, needed) = (getrlimit(Resource::Nofile), 2 * u64::from(jobs) + 256);
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let needed = 2 * u64::from(jobs) + 256;
     if current.is_some_and(|current| current < needed) {
         let current = Some(needed.min(maximum.unwrap_or(needed)));
         // If this fails, a job cannot start, and its error names the limit.
@@ -72,6 +73,7 @@ impl Launcher {
         let starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut command, record) = self.command(job)?;
         fcntl_setfd(&record, FdFlags::empty())?;
+
         let child = command.env(MARK, mark.to_string()).spawn();
         drop((record, starting));
         let mut child = child?;
@@ -91,9 +93,11 @@ impl Launcher {
     /// The command, and the file that `TIDELOG_RECORD` names.
     fn command(&self, job: &Job) -> io::Result<(Command, OwnedFd)> {
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let (partition, record) = (job.log.partition, &job.record);
+        let partition = job.log.partition;
+        let record = &job.record;
         let mut line = serde_json::to_vec(&RecordLine { partition, record })?;
         line.push(b'\n');
+
         // Shell scripts use the numbers below 10.
         let file = fcntl_dupfd_cloexec(sealed(&line)?, 10)?;
         let mut command = Command::new(program);
@@ -102,12 +106,14 @@ impl Launcher {
         if self.keeps_stdout {
             command.stdout(io::stderr());
         }
+
         command.env("TIDELOG_CHANNEL", &self.channel).env("TIDELOG_GROUP", &self.group);
         command.env("TIDELOG_PARTITION", partition.to_string());
         command.env("TIDELOG_OFFSET", record.offset.to_string());
         command.env("TIDELOG_TIMESTAMP", record.timestamp.0.to_string());
         command.env("TIDELOG_DELIVERY_COUNT", job.deliveries.to_string());
         command.env("TIDELOG_RECORD", format!("/proc/self/fd/{}", file.as_raw_fd()));
+
         for (name, value) in variables(record) {
             match value {
                 Some(value) => command.env(name, value),
@@ -128,9 +134,11 @@ fn variables(record: &Record) -> Vec<(OsString, Option<OsString>)> {
         ("TIDELOG_KEY_BASE64".into(), short.map(|key| STANDARD.encode(key).into())),
         ("TIDELOG_KEY_BYTES".into(), key.map(|key| key.len().to_string().into())),
     ];
+
     // The worker itself may be a job.
     let inherited = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(HEADER.as_bytes()));
     variables.extend(inherited.map(|(name, _)| (name, None)));
+
     let mut left = HEADERS_BYTES_MAX;
     for header in record.headers.iter().rev().take(HEADERS_MAX).rev() {
         let letter = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_uppercase() } else { b'_' };
@@ -264,7 +272,9 @@ mod tests {
     use super::*;
 
     fn record(key: Option<Vec<u8>>) -> Record {
-        let (offset, timestamp, key) = (Offset(0), TimestampMs(1_500), key.map(Into::into));
+        let offset = Offset(0);
+        let timestamp = TimestampMs(1_500);
+        let key = key.map(Into::into);
         Record { offset, timestamp, key, value: None, headers: Vec::new() }
     }
 

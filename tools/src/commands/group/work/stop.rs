@@ -46,8 +46,10 @@ pub(super) struct Stop {
 impl Stop {
     /// Handles signals from now on, and watches the readers of the output.
     pub(super) fn follow(grace: Duration) -> Self {
-        let (stop, first) = (Self::default(), interrupted());
-        let (for_signals, for_readers) = (stop.clone(), stop.clone());
+        let stop = Self::default();
+        let first = interrupted();
+        let for_signals = stop.clone();
+        let for_readers = stop.clone();
         tokio::spawn(async move {
             if let Err(source) = for_signals.follow_signals(first, grace).await {
                 for_signals.fail(Phase::Killing, CliError::Runtime { source });
@@ -77,6 +79,7 @@ impl Stop {
                 grace.as_secs()
             ));
         });
+
         let second = async {
             sleep(SAME_SIGNAL).await;
             interrupted().await
@@ -86,6 +89,7 @@ impl Stop {
             self.advance(Phase::Terminating);
             sleep(KILL_AFTER).await;
         };
+
         tokio::select! {
             result = second => result.map(|()| self.fail(Phase::Killing, CliError::Interrupted))?,
             () = waiting => self.advance(Phase::Killing),

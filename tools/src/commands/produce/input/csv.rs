@@ -35,6 +35,7 @@ impl Row {
             let (result, taken, written) = parser.read_field(rest, &mut piece);
             self.parsed += taken;
             self.field.extend(piece.iter().take(written));
+
             let ReadFieldResult::Field { record_end } = result else { continue };
             // The parser has also taken the byte that ends the field.
             let end = self.parsed.saturating_sub(1);
@@ -45,6 +46,7 @@ impl Row {
             if key_column == Some(self.columns) {
                 self.key = Some(self.field.clone());
             }
+
             self.field.clear();
             self.field_start = self.parsed;
             if record_end {

@@ -75,10 +75,12 @@ fn record(line: &[u8]) -> Result<NewRecord, Error> {
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err(Error::custom("expected an object"));
     }
+
     let record: Record = serde_json::from_slice(line)?;
     if record.value.is_none() && record.value_base64.is_none() {
         return Err(Error::missing_field("value"));
     }
+
     let time = |text: String| {
         times::from_rfc3339(&text).ok_or_else(|| {
             Error::custom(format!("expected a timestamp such as 2026-12-14T10:00:00Z, found `{text}`"))

@@ -20,9 +20,11 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
 }
 
 fn stuck(survey: &Survey<'_>) -> Option<Finding> {
-    let (catalogue, stuck) = (survey.catalogue, &survey.concerns.stuck);
+    let catalogue = survey.catalogue;
+    let stuck = &survey.concerns.stuck;
     let groups: BTreeSet<GroupId> = stuck.iter().map(|(group, _)| *group).collect();
     groups.first()?;
+
     let line = |&(group, seconds): &(GroupId, u64)| {
         let what = match catalogue.planned_split(group) {
             Some(plan) => format!("its split into group {}", plan.child),
@@ -31,6 +33,7 @@ fn stuck(survey: &Survey<'_>) -> Option<Finding> {
         };
         format!("raft group {group} has waited {} for {what}", duration(seconds))
     };
+
     let (level, risk) = if groups.iter().any(|group| catalogue.is_splitting(*group)) {
         (
             Level::Degraded,
@@ -39,6 +42,7 @@ fn stuck(survey: &Survey<'_>) -> Option<Finding> {
     } else {
         (NOTICE, "None. A replica stays until its successor is complete.")
     };
+
     let summary = format!("the split or move of {} makes no progress", named("raft group", &groups));
     let next = person(
         "Take the steps of the other findings first. Then check the logs and the free space of these nodes. The change \
@@ -76,8 +80,9 @@ fn unbalanced(survey: &Survey<'_>) -> Option<Finding> {
     } else {
         person("Remove the cause in the evidence: see docs/operations/rebalance.md.")
     };
-    let (summary, risk) =
-        ("the cluster stays unbalanced".to_owned(), "None. Some nodes reach their limits before the others.");
+
+    let summary = "the cluster stays unbalanced".to_owned();
+    let risk = "None. Some nodes reach their limits before the others.";
     let evidence = reasons.iter().take(LISTED_MAX).cloned().collect();
     Some(Finding { evidence, ..finding(FindingKind::Unbalanced, NOTICE, summary, risk, next) })
 }
@@ -85,13 +90,15 @@ fn unbalanced(survey: &Survey<'_>) -> Option<Finding> {
 fn hot(survey: &Survey<'_>) -> Option<Finding> {
     let line = |hot: &HotPartition| {
         let channel = survey.catalogue.channel_of(hot.log.generation)?;
-        let (own, mean) = (hot.bytes_per_second >> 10, hot.mean_bytes_per_second >> 10);
+        let own = hot.bytes_per_second >> 10;
+        let mean = hot.mean_bytes_per_second >> 10;
         let partition = hot.log.partition;
         Some(format!(
             "partition {partition} of {} takes {own} KiB/s; the mean of a node is {mean} KiB/s",
             channel.name
         ))
     };
+
     let evidence: Vec<String> = survey.concerns.hot.iter().filter_map(line).take(LISTED_MAX).collect();
     evidence.first()?;
     let logs: Vec<LogId> = survey.concerns.hot.iter().map(|hot| hot.log).collect();
@@ -120,6 +127,7 @@ fn drained(survey: &Survey<'_>, node: NodeId) -> Finding {
         format!("tidelog cluster drain {node} --undo"),
         "Lets it lead again. Run it after the maintenance.",
     );
+
     Finding {
         nodes: vec![node],
         evidence: vec![format!("it leads {}", named("raft group", led))],

@@ -41,6 +41,7 @@ fn without_volume(survey: &Survey<'_>, node: NodeId) -> Finding {
         let content = survey.catalogue.content_of(&needed);
         (format!("If its old volume is gone, these may be lost: {content}."), person(task))
     };
+
     let summary = format!("node {node} runs with an empty data directory: a volume may be missing");
     Finding {
         nodes: vec![node],

@@ -19,7 +19,10 @@ pub(super) fn finding(
     risk: &str,
     next: NextStep,
 ) -> Finding {
-    let (nodes, affected, evidence, risk) = (Vec::new(), Affected::default(), Vec::new(), risk.to_owned());
+    let nodes = Vec::new();
+    let affected = Affected::default();
+    let evidence = Vec::new();
+    let risk = risk.to_owned();
     Finding { kind, level, summary, since: None, nodes, affected, evidence, risk, next, loss: None }
 }
 

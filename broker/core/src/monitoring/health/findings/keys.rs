@@ -27,6 +27,7 @@ fn master_keys(survey: &Survey<'_>, node: NodeId, problems: &KeyProblems) -> Opt
         let risk = "Its files are intact, but it cannot read or write the channels that need this key.";
         (format!("node {node} lacks the {}", named("master key", &problems.missing)), risk)
     };
+
     let needing = problems.missing.iter().flat_map(|master| survey.catalogue.channels_needing(*master));
     let channels = needing.filter_map(|generation| survey.catalogue.channel_of(generation));
     let leads = |group: GroupId| survey.group(group).is_some_and(|group| group.leader == Some(node));
@@ -34,6 +35,7 @@ fn master_keys(survey: &Survey<'_>, node: NodeId, problems: &KeyProblems) -> Opt
     for channel in channels {
         unserved.extend(channel.logs().filter(|(_, group)| leads(*group)).map(|(log, _)| log));
     }
+
     let level = if unserved.is_empty() { Level::Degraded } else { Level::Unavailable };
     let next = person(format!(
         "Let `encryption.key_file` or `encryption.key_command` of node {node} give each key that `tidelog keys status` \
@@ -48,7 +50,9 @@ fn master_keys(survey: &Survey<'_>, node: NodeId, problems: &KeyProblems) -> Opt
 }
 
 fn undecryptable(survey: &Survey<'_>) -> Option<Finding> {
-    let (mut nodes, mut logs, mut evidence) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    let mut nodes = BTreeSet::new();
+    let mut logs = BTreeSet::new();
+    let mut evidence = Vec::new();
     for (node, problems) in &survey.keys {
         for (log, error) in problems.undecryptable.iter().filter(|(log, _)| survey.group_of(*log).is_some()) {
             nodes.insert(*node);
@@ -56,6 +60,7 @@ fn undecryptable(survey: &Survey<'_>) -> Option<Finding> {
             evidence.push(format!("node {node}, log {log}: {error}"));
         }
     }
+
     nodes.first()?;
     evidence.truncate(LISTED_MAX);
     let summary = format!("{} cannot decrypt some records", named("node", &nodes));
@@ -92,10 +97,12 @@ fn stuck(survey: &Survey<'_>) -> Option<Finding> {
     if pending.is_empty() || stalled < STALLED_SECONDS_MAX {
         return None;
     }
+
     let mut logs = Vec::new();
     for channel in pending.into_iter().filter_map(|generation| survey.catalogue.channel_of(generation)) {
         logs.extend(channel.logs().map(|(log, _)| log));
     }
+
     let summary = format!("the change to master key {master} has made no progress for {}", duration(stalled));
     let risk =
         "These channels may still store new records in plain or with their old key. Keep all master keys.";

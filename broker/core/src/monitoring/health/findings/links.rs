@@ -36,6 +36,7 @@ fn far(links: &[Direction<'_>]) -> Option<Finding> {
     if far.is_empty() || far.len() == links.len() {
         return None;
     }
+
     let nodes = suspects(&far);
     let summary = format!("the links of {} are slower than the others", named("node", &nodes));
     let risk = "None. Leaders avoid a node that needs such a link for a majority.";
@@ -54,13 +55,16 @@ fn suspects(links: &[Direction<'_>]) -> Vec<NodeId> {
         partners.entry(*from).or_default().insert(link.node);
         partners.entry(link.node).or_default().insert(*from);
     }
+
     let most = partners.values().map(BTreeSet::len).max();
     partners.into_iter().filter(|(_, others)| Some(others.len()) == most).map(|(node, _)| node).collect()
 }
 
 fn evidence(links: &[Direction<'_>]) -> Vec<String> {
     let line = |(from, link): &Direction<'_>| {
-        let (to, loss, round_trip_ms) = (link.node, link.loss_text(), link.round_trip_us / 1_000);
+        let to = link.node;
+        let loss = link.loss_text();
+        let round_trip_ms = link.round_trip_us / 1_000;
         format!(
             "from node {from} to node {to}, {loss} of the packets are lost, and a round trip takes {round_trip_ms} ms"
         )
@@ -85,6 +89,7 @@ fn small_buffers(survey: &Survey<'_>, links: &[Direction<'_>]) -> Option<Finding
         "Set `net.core.rmem_max` and `net.core.wmem_max` to {BUFFER_BYTES} on these machines, then restart one node \
          after the other."
     ));
+
     (!small.is_empty()).then(|| Finding {
         nodes: small.keys().copied().collect(),
         evidence: small.iter().take(LISTED_MAX).map(line).collect(),

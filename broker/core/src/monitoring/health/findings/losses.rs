@@ -31,12 +31,15 @@ pub(in crate::monitoring::health) struct NewLoss {
 type Damage<'a> = BTreeMap<NodeId, &'a [DamagedRange]>;
 
 pub(super) fn find(survey: &Survey<'_>) -> (Vec<Finding>, Vec<NewLoss>) {
-    let (mut found, mut losses, mut repairable) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut found = Vec::new();
+    let mut losses = Vec::new();
+    let mut repairable = BTreeMap::new();
     for group in survey.groups.iter().filter(|group| group.state == GroupState::Lost) {
         let (state, loss) = lost_group(survey, group);
         found.push(state);
         losses.push(loss);
     }
+
     for (log, damage) in damaged(survey) {
         match damaged_everywhere(survey, log, &damage).filter(|ranges| !ranges.is_empty()) {
             Some(ranges) => {
@@ -47,6 +50,7 @@ pub(super) fn find(survey: &Survey<'_>) -> (Vec<Finding>, Vec<NewLoss>) {
                         "the nodes have run for 10 s, because a start may still write these records again",
                     );
                 }
+
                 // The steps for the others follow when these are done. Each loss is recorded at once.
                 if found.len() < LISTED_MAX {
                     found.push(state);
@@ -56,6 +60,7 @@ pub(super) fn find(survey: &Survey<'_>) -> (Vec<Finding>, Vec<NewLoss>) {
             None => drop(repairable.insert(log, damage)),
         }
     }
+
     losses.extend(survey.catalogue.data_groups().filter_map(|group| lost_offsets(survey, group)));
     found.extend(repairs(survey, &repairable));
     found.extend(survey.reports.values().filter_map(|report| refused_reads(survey, report)));
@@ -107,6 +112,7 @@ fn lost_group(survey: &Survey<'_>, group: &GroupHealth) -> (Finding, NewLoss) {
          --generation {generation} {}`.",
         last_argument(name)
     ));
+
     let partitions = counted(affected.partition_count, "partition");
     let text = format!("the disks of all replicas of {partitions} are lost");
     let summary = format!("no replica is left of {partitions}");
@@ -128,6 +134,7 @@ fn lost_offsets(survey: &Survey<'_>, group: GroupId) -> Option<NewLoss> {
     if !survey.has_no_replica(group) || survey.catalogue.knows_loss(&key) {
         return None;
     }
+
     let names: Vec<String> = survey.catalogue.claims_of(group).map(|(name, _)| format!("{name:?}")).collect();
     let text = format!("the committed offsets of {} are lost", named("consumer group", &names));
     (!names.is_empty()).then_some(NewLoss { key, text, logs: Vec::new() })
@@ -156,6 +163,7 @@ fn damaged_everywhere(survey: &Survey<'_>, log: LogId, damage: &Damage<'_>) -> O
     let is_empty = |node: NodeId| survey.replicas(group).any(|(at, replica)| at == node && replica.is_empty);
     let mut each = holders.iter().filter(|node| !is_empty(**node)).map(|node| damage.get(node));
     let mut common: Vec<DamagedRange> = each.next()??.to_vec();
+
     for ranges in each {
         let ranges = ranges?;
         let pairs = common.iter().flat_map(|one| ranges.iter().map(move |other| (one, other)));
@@ -174,7 +182,8 @@ fn lost_ranges(
     ranges: &[DamagedRange],
     damage: &Damage<'_>,
 ) -> (Finding, NewLoss) {
-    let (name, partition) = (survey.catalogue.name_of(log.generation).unwrap_or_default(), log.partition);
+    let name = survey.catalogue.name_of(log.generation).unwrap_or_default();
+    let partition = log.partition;
     let start = ranges.iter().map(|range| range.start).min().unwrap_or_default();
     let end = ranges.iter().map(|range| range.end).max().unwrap_or_default();
     let listed: Vec<String> = ranges.iter().map(|range| format!("{}..{}", range.start, range.end)).collect();
@@ -191,6 +200,7 @@ fn lost_ranges(
         last_argument(name),
         generation = log.generation
     ));
+
     let risk = "Consumers stop at these offsets. All other records are served.";
     let summary = format!("reads of partition {partition} of {name} fail at offset {start}");
     let state = Finding {
@@ -231,6 +241,7 @@ fn refused_reads(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         "Check the disk and the log of the kernel. `tidelog cluster compare --deep` reads the records again. If the \
          disk fails, see docs/operations/replace.md.",
     );
+
     (!logs.is_empty()).then(|| Finding {
         nodes: vec![report.node],
         affected: survey.affected(&logs),

@@ -39,7 +39,8 @@ fn silence(survey: &Survey<'_>) -> Option<Finding> {
 }
 
 fn of_concern(mirror: &MirrorStatus, concern: &MirrorConcern) -> Finding {
-    let (name, partitions) = (&mirror.name, counted(concern.affected.partition_count, "partition"));
+    let name = &mirror.name;
+    let partitions = counted(concern.affected.partition_count, "partition");
     let degraded =
         |kind, summary, risk, task: String| finding(kind, Level::Degraded, summary, risk, person(task));
     let draft = match concern.kind {

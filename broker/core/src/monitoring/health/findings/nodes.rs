@@ -25,7 +25,8 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
 }
 
 fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
-    let (node, has_majority) = (member.info.node, survey.may_have_majority());
+    let node = member.info.node;
+    let has_majority = survey.may_have_majority();
     let seen_by = survey.reports.values().filter(|other| other.connected.contains(&node));
     let seen_by = named("node", seen_by.map(|other| other.node));
     let is_needed = |group: &GroupHealth| group.voters.contains(&node) && !group.state.is_served();
@@ -69,6 +70,7 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
                 // This node may be the one that is isolated.
                 (Some(_), false) => format!("node {node} is down, or {witnesses} cannot reach it"),
             };
+
             let task = format!(
                 "Start tidelogd on node {node}{place}, or repair its network. If it refuses to start, run `tidelog \
                  doctor --config FILE` there. If its disk is lost, see docs/operations/replace.md."
@@ -79,6 +81,7 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
             Finding { since, ..directories::explain(survey, node).unwrap_or(down) }
         }
     };
+
     let votes = survey.groups.iter().filter(|group| group.voters.contains(&node));
     let logs = survey.logs_on(&votes.map(|group| group.group).collect());
     Some(Finding { affected: survey.affected(&logs), ..found })
@@ -151,6 +154,7 @@ fn broken_links(survey: &Survey<'_>) -> Option<Finding> {
         "This loses no record. If one of these nodes leads a group, the other one gets none of its records.";
     let next = person("Let UDP pass between these addresses in both directions: check firewalls and routes.");
     let nodes: BTreeSet<NodeId> = broken.iter().flat_map(|(one, other)| [*one, *other]).collect();
+
     Some(Finding {
         nodes: nodes.into_iter().collect(),
         evidence: broken.iter().take(LISTED_MAX).map(line).collect(),
@@ -184,6 +188,7 @@ fn time_in_doubt(survey: &Survey<'_>) -> Option<Finding> {
         TimeDoubt::Disputed if !survey.is_served(GroupId::META) => return None,
         TimeDoubt::Disputed => "no majority of the clocks agrees",
     };
+
     let evidence = survey.reports.values().take(LISTED_MAX).map(|report| {
         let side = if report.time > survey.stamp { "ahead of" } else { "behind" };
         let by = duration(report.time.get().abs_diff(survey.stamp.get()) / 1000);
@@ -195,6 +200,7 @@ fn time_in_doubt(survey: &Survey<'_>) -> Option<Finding> {
         "Set the clocks that are wrong, and start the nodes that are down. If the clocks are right, run `tidelog \
          cluster confirm-time`.",
     );
+
     Some(Finding {
         nodes: survey.reports.keys().copied().collect(),
         evidence: evidence.collect(),

@@ -98,7 +98,8 @@ fn dead_letters(survey: &Survey<'_>) -> Option<Finding> {
     // Clients choose the names of groups. Only a name that a channel could have is safe in a shell.
     let name =
         Some(all.first()?.group).filter(|name| Channels::is_channel_name(name) && !name.starts_with('-'));
-    let (name, (subject, sum)) = (name.unwrap_or("NAME"), summed(&all));
+    let name = name.unwrap_or("NAME");
+    let (subject, sum) = summed(&all);
     let next = person(format!(
         "See why the jobs have failed with `tidelog group dead-letters {name}`, and remove the cause. Only then run `tidelog \
          group retry {name}`. If nobody needs the jobs, run `tidelog group discard {name} --all`."
@@ -109,6 +110,7 @@ fn dead_letters(survey: &Survey<'_>) -> Option<Finding> {
         format!("share group {}: {} of {channel}", quoted(group), counted(*records, "dead letter"))
     };
     let summary = format!("{subject} {}", counted(sum, "dead letter"));
+
     Some(Finding {
         evidence: all.iter().take(LISTED_MAX).map(evidence).collect(),
         ..finding(FindingKind::DeadLetters, NOTICE, summary, risk, next)
@@ -139,6 +141,7 @@ fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
             duration(age(totals).unwrap_or(0))
         )
     };
+
     let summary = format!("{subject} lost {}", counted(sum, "job"));
     (sum > 0).then(|| Finding {
         evidence: all.iter().take(LISTED_MAX).map(evidence).collect(),
@@ -169,13 +172,15 @@ fn unclaimed_evidence((log, (channel, offset)): (LogId, (&str, Offset))) -> Stri
 fn unclaimed_records(survey: &Survey<'_>) -> Option<Finding> {
     let all = unclaimed(survey);
     let (&LogId { partition, .. }, &(channel, offset)) = all.first_key_value()?;
-    let (dashes, after) = (if channel.starts_with('-') { "-- " } else { "" }, offset.plus(1));
+    let dashes = if channel.starts_with('-') { "-- " } else { "" };
+    let after = offset.plus(1);
     let next = person(format!(
         "See the record with `tidelog consume --partition {partition} --from {offset} --max 1 --headers {dashes}{channel}`. \
          Create a new group for its header with `tidelog group configure NAME --set share.filter=HEADER=VALUE`, and start a \
          worker: it begins at the first record. If nobody needs this record or an earlier one, also not for a dead letter, run \
          `tidelog channel trim --partition {partition} --to {after} {dashes}{channel}`."
     ));
+
     let risk = "This loses no record, but this job does not run. `retention.finished` keeps it and all later records, so the disks \
                 may fill. A limit of age or size still removes it.";
     let summary =
@@ -200,6 +205,7 @@ pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
             channel.name
         )
     };
+
     let holding = by_problem(survey).into_values().flatten().filter(|one| one.holds_retention);
     let without_copy = having(survey, |totals| totals.holding_retention).into_iter().map(|one| {
         format!(
@@ -209,7 +215,9 @@ pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
             one.channel
         )
     });
-    let (catalogue, groups) = (survey.catalogue, survey.catalogue.share_groups());
+
+    let catalogue = survey.catalogue;
+    let groups = survey.catalogue.share_groups();
     // Without a queue, the setting would remove nothing anyway.
     let removing = catalogue.channels().filter(|channel| {
         channel.is_live()
@@ -239,6 +247,7 @@ fn by_problem<'a>(survey: &'a Survey<'_>) -> BTreeMap<Problem, Vec<StuckSubscrip
         };
         let target = stored.settings.get(DEAD_LETTERS).map(String::as_str);
         let missing = target.filter(|name| !name.is_empty() && live(name).is_none());
+
         for stuck in &totals.stuck {
             let problem = match stuck.cause {
                 StuckCause::DeadLetters if missing.is_some() => Problem::NoTarget,
@@ -247,6 +256,7 @@ fn by_problem<'a>(survey: &'a Survey<'_>) -> BTreeMap<Problem, Vec<StuckSubscrip
                 StuckCause::Full => Problem::Full,
                 StuckCause::AllLocked | StuckCause::NoWorker => continue,
             };
+
             let holds_retention = stuck.cause == StuckCause::DeadLetters
                 && survey.catalogue.settings(channel).removes_finished();
             let one = StuckSubscription { group, channel, missing, holds_retention, stuck };
@@ -292,6 +302,7 @@ fn describe(survey: &Survey<'_>, problem: Problem, all: &[StuckSubscription<'_>]
             ),
         ),
     };
+
     let level = if problem == Problem::Unreadable { Level::Degraded } else { NOTICE };
     let logs = all.iter().flat_map(|one| {
         one.stuck.partitions.iter().map(|&partition| LogId { generation: one.channel.generation, partition })
@@ -302,6 +313,7 @@ fn describe(survey: &Survey<'_>, problem: Problem, all: &[StuckSubscription<'_>]
         let partitions = named("partition", &stuck.partitions);
         format!("share group {}, {partitions} of {}: {}", quoted(group), channel.name, stuck.reason)
     };
+
     Finding {
         affected: survey.affected(&Vec::from_iter(BTreeSet::from_iter(logs))),
         evidence: all.iter().take(LISTED_MAX).map(evidence).collect(),

@@ -148,6 +148,7 @@ fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, Missing)> {
         let is_here = |id| placement.and_then(|all| all.replicas.get(id)).is_some_and(|one| one.node == node);
         voters.into_iter().flatten().any(|id| is_here(id) && survey.catalogue.is_lost(group.group, *id))
     };
+
     let why = |node: NodeId| {
         let replica = survey.replicas(group.group).find(|(at, _)| *at == node).map(|(_, replica)| replica);
         if has_lost_vote(node) || replica.is_some_and(|replica| replica.lost_state) {
@@ -241,6 +242,7 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             "its group has a leader again. Keep the data directory: it may have the only copy of some records",
         )
     };
+
     let (summary, risk) = match only_hangs {
         true => (
             format!("node {node} applies nothing"),
@@ -251,6 +253,7 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             "The replica neither votes nor takes records, so its group has one copy less.",
         ),
     };
+
     (!halted.is_empty()).then(|| Finding {
         nodes: vec![node],
         affected: survey.affected(&survey.logs_on(&groups)),

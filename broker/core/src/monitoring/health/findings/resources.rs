@@ -35,6 +35,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
             .into_iter()
             .flatten();
         found.extend(own.chain(certificates).map(|one| Finding { nodes: vec![report.node], ..one }));
+
         for limit in
             report.limits.iter().filter(|limit| limit.used >= limit.max - limit.max / 10 && limit.used > 0)
         {
@@ -44,6 +45,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
             }
         }
     }
+
     // All nodes report it.
     found.extend(survey.reports.values().find_map(missed_backup));
     found.extend(limits.into_values().map(|(node, limit)| near(node, limit)));
@@ -51,8 +53,8 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
 }
 
 fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
-    let (node, DiskReport { used_bytes, free_bytes, full_in_seconds, is_full, .. }) =
-        (report.node, report.disk);
+    let node = report.node;
+    let DiskReport { used_bytes, free_bytes, full_in_seconds, is_full, .. } = report.disk;
     let free = free_bytes?;
     let summary = match full_in_seconds.filter(|left| *left < FULL_IN_SECONDS_MIN) {
         _ if is_full => format!("the disk of node {node} is full"),
@@ -62,6 +64,7 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         }
         None => return None,
     };
+
     let has_space = |node: &&NodeId| survey.reports.get(*node).is_some_and(|other| !other.disk.is_full);
     let refuses = |group: &&GroupHealth| {
         is_full
@@ -69,6 +72,7 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             && group.voters.contains(&node)
             && group.voters.iter().filter(has_space).count() * 2 <= group.voters.len()
     };
+
     let refused = survey.logs_on(&survey.groups.iter().filter(refuses).map(|group| group.group).collect());
     let (level, risk) = match refused.is_empty() {
         true => (Level::Degraded, "This loses no record. A node with a full disk takes no new ones."),
@@ -77,6 +81,7 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             "This loses no record, but these partitions refuse new ones. Commits of offsets may stop too.",
         ),
     };
+
     let next = person(
         "Enlarge the disk, or free space: `tidelog channel list` shows the sizes, and `tidelog channel configure` sets \
          `retention.bytes`. That frees only sealed segments: `tidelog channel delete` frees all of a channel that nobody \
@@ -94,13 +99,15 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
 
 /// It is a notice, because the repairs have restored every replica.
 fn failing_disk(report: &NodeReport) -> Option<Finding> {
-    let (node, repairs) = (report.node, report.disk.unreadable_repairs);
+    let node = report.node;
+    let repairs = report.disk.unreadable_repairs;
     let summary = format!("the disk of node {node} keeps failing");
     let risk =
         "These repairs have lost no record. But the disk may have more bad blocks, or fail as a whole.";
     let next = person(format!(
         "Read the kernel's log of node {node}, and the SMART data of its disk. To replace the disk, see docs/operations/replace.md."
     ));
+
     (repairs >= UNREADABLE_REPAIRS_MAX).then(|| Finding {
         evidence: vec![format!(
             "since its start, the node has fetched unreadable data from other nodes {repairs} times"
@@ -113,7 +120,8 @@ fn certificate(
     report: &NodeReport,
     CertificateReport { purpose, expires }: CertificateReport,
 ) -> Option<Finding> {
-    let (node, left) = (report.node, seconds_between(report.time, expires));
+    let node = report.node;
+    let left = seconds_between(report.time, expires);
     let (whose, key, issue, risk) = match purpose {
         CertificatePurpose::Node => (
             "certificate",
@@ -134,6 +142,7 @@ fn certificate(
             "This loses no record. Browsers refuse a node with an expired certificate.",
         ),
     };
+
     let (level, when) = match expires <= report.time {
         true if purpose == CertificatePurpose::Admin => (Level::Degraded, "has expired".to_owned()),
         true => (Level::Unavailable, "has expired".to_owned()),
@@ -144,6 +153,7 @@ fn certificate(
          node's configuration names. The node loads them within 30 s."
     ));
     let summary = format!("the {whose} of node {node} {when}");
+
     (left < VALID_SECONDS_MIN).then(|| Finding {
         evidence: vec![format!(
             "the loaded certificate is valid until {} s since 1970",
@@ -154,7 +164,8 @@ fn certificate(
 }
 
 fn archive(report: &NodeReport) -> Option<Finding> {
-    let (node, archive) = (report.node, report.archive.as_ref()?);
+    let node = report.node;
+    let archive = report.archive.as_ref()?;
     let failing = archive
         .failing
         .as_ref()
@@ -166,13 +177,16 @@ fn archive(report: &NodeReport) -> Option<Finding> {
         }
         (None, _) => return None,
     };
+
     let risk = "If all nodes are lost, a restore lacks the records that are not archived.";
     let next = person("Check the store, the credentials of the node, its network, and `archive.bandwidth`.");
-    let (url, allowed) = (&archive.url, duration(archive.lag_seconds_max));
+    let url = &archive.url;
+    let allowed = duration(archive.lag_seconds_max);
     let lag = archive.lag_seconds.map(duration);
     let lag = lag.map(|lag| {
         format!("the oldest record that is not in {url} is {lag} old; expected at most {allowed}")
     });
+
     Some(Finding {
         since: failing.map(|(since, _)| *since),
         evidence: failing.map(|(_, error)| error.clone()).into_iter().chain(lag).collect(),
@@ -185,7 +199,9 @@ fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     if drill.log.is_none() {
         return unreadable_backup(report.node, drill);
     }
-    let (error, logs) = (drill.error.clone()?, Vec::from_iter(drill.log));
+
+    let error = drill.error.clone()?;
+    let logs = Vec::from_iter(drill.log);
     let summary = format!("a restore drill of node {} has failed", report.node);
     let risk = "A restore may lack some records. Clients cannot read those that the nodes no longer have.";
     let effect = "Reads the whole archive back, and uploads again what is missing or changed.";
@@ -200,7 +216,8 @@ fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
 
 /// A node reports a backup that it cannot read as a failed drill of no log.
 fn unreadable_backup(node: NodeId, drill: &Drill) -> Option<Finding> {
-    let (error, summary) = (drill.error.clone()?, format!("node {node} cannot read a backup"));
+    let error = drill.error.clone()?;
+    let summary = format!("node {node} cannot read a backup");
     let risk = "Its restore may be incomplete. Meanwhile the archive keeps all segments of all channels.";
     let next = person(
         "Repair its object in the store. Or restore what you need of it, take a new backup, and remove it with \
@@ -230,6 +247,7 @@ fn missed_backup(report: &NodeReport) -> Option<Finding> {
         || "no scheduled backup is known".to_owned(),
         |name| format!("the newest scheduled backup is {name}"),
     );
+
     Some(Finding {
         since: Some(*due),
         evidence: vec![attempt, newest],
@@ -246,6 +264,7 @@ fn near(node: NodeId, limit: &LimitUse) -> Finding {
     let state = if used >= max { "reached" } else { "nearly reached" };
     let summary = format!("the limit of {what} is {state}: {used} of {max}");
     let risk = "This loses no record. At the limit, the cluster refuses new ones of these.";
+
     Finding {
         nodes: vec![node],
         evidence: vec![format!("node {node} counts {used}, and the limit is {max}")],

@@ -38,10 +38,12 @@ fn difference(key: &str, all: &[&(NodeId, NodeSettings)]) -> Option<Finding> {
             by_value.entry(value).or_default().push(*node);
         }
     }
+
     let usual = by_value.values().max_by_key(|nodes| nodes.len()).filter(|_| by_value.len() > 1)?;
     let mut nodes: Vec<NodeId> =
         by_value.values().flatten().copied().filter(|node| !usual.contains(node)).collect();
     nodes.sort_unstable();
+
     let line = |(value, nodes): (&&str, &Vec<NodeId>)| {
         let value = if value.is_empty() { "empty".to_owned() } else { quoted(value) };
         format!("{}: {value}", named("node", nodes))
@@ -57,6 +59,7 @@ fn difference(key: &str, all: &[&(NodeId, NodeSettings)]) -> Option<Finding> {
             "Choose the value for all nodes with `tidelog cluster config set {key}=VALUE`, or correct the files."
         ),
     });
+
     Some(Finding {
         nodes,
         evidence,
@@ -83,6 +86,7 @@ fn unusable(section: Section, all: &[(NodeId, NodeSettings)]) -> Option<Finding>
     if nodes.is_empty() {
         return None;
     }
+
     let line = |UnusableSection { node, reason, .. }: &UnusableSection| format!("node {node}: {reason}");
     let evidence = found.into_iter().map(line).take(LISTED_MAX).collect();
     let summary =
@@ -94,6 +98,7 @@ fn unusable(section: Section, all: &[(NodeId, NodeSettings)]) -> Option<Finding>
         }
         Section::Schemas => "This loses no record. Such a node shows and searches no record by its schema.",
     };
+
     let next = person(
         "Give the node the secret or the key that the evidence names, and restart it if that changes its configuration. Or switch \
          the service off, with an empty address in `tidelog cluster config set`.",

@@ -49,6 +49,7 @@ fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         Some([first, ..]) => (NOTICE, *first),
         _ => (Level::Degraded, "This loses no record. The work of these tasks waits, so the disk may fill."),
     };
+
     let node = report.node;
     let tasks = named("task", report.stalled.iter().map(|stalled| format!("`{}`", stalled.task)));
     let next = person(format!(

@@ -6,7 +6,9 @@ use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
 use crate::monitoring::health::survey::Survey;
 
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
-    let (mut nodes, mut evidence, mut all_have_keys) = (Vec::new(), Vec::new(), true);
+    let mut nodes = Vec::new();
+    let mut evidence = Vec::new();
+    let mut all_have_keys = true;
     for report in survey.reports.values() {
         let Some(StaleKeys { cause, has_keys }) = &report.stale_keys else { continue };
         let state = if *has_keys { "still trusts older keys" } else { "has no key" };
@@ -14,9 +16,11 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
         nodes.push(report.node);
         all_have_keys &= *has_keys;
     }
+
     if nodes.is_empty() {
         return Vec::new();
     }
+
     let (level, risk) = if all_have_keys {
         (
             NOTICE,
@@ -28,6 +32,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
             "This loses no record. A node without a key of an issuer accepts none of its tokens. Passwords and certificates work.",
         )
     };
+
     let summary = format!("{} cannot refresh the keys of the OIDC provider", named("node", &nodes));
     let next = person(
         "Start the provider and let the nodes reach it, or correct their `oidc` settings. They retry every 5 s.",

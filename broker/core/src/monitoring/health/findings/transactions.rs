@@ -75,6 +75,7 @@ fn describe(survey: &Survey<'_>, problem: Problem, mut open: Vec<&OpenRecords>) 
             ),
         ),
     };
+
     let level = if problem == Problem::Mirrored || open.iter().all(|open| is_up_to_producer(survey, open)) {
         NOTICE
     } else {
@@ -84,6 +85,7 @@ fn describe(survey: &Survey<'_>, problem: Problem, mut open: Vec<&OpenRecords>) 
     let summary = format!("{what} hold {} back", counted(affected.partition_count, "partition"));
     let risk = "This loses no record. Readers of committed records get nothing behind the first record of an open \
                 transaction, and retention and compaction stop there.";
+
     Finding {
         since: open.first().map(|open| open.since),
         affected,
@@ -104,7 +106,8 @@ fn evidence(survey: &Survey<'_>, open: &OpenRecords) -> String {
     let mirror = survey.catalogue.mirrored_by(log.generation);
     let source = mirror.map(|name| format!(" at the source of mirror {name}")).unwrap_or_default();
     let holder = open.id().map_or_else(|| format!("producer {}{source}", open.producer.id), quoted);
-    let (channel, partition) = (survey.catalogue.name_of(log.generation).unwrap_or_default(), log.partition);
+    let channel = survey.catalogue.name_of(log.generation).unwrap_or_default();
+    let partition = log.partition;
     let age = duration(open.age_ms(survey.stamp) / 1000);
     format!(
         "{holder} has held the offsets {last_stable_offset}..{high_watermark} of {channel}/{partition} back for {age}"

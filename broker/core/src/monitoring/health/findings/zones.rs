@@ -35,6 +35,7 @@ fn spare_zones(catalogue: &Catalogue, group: &GroupHealth, nodes: impl Iterator<
     for zone in nodes.filter_map(|node| catalogue.zone_of(node)) {
         *by_zone.entry(zone).or_default() += 1;
     }
+
     let mut sizes: Vec<usize> = by_zone.into_values().collect();
     sizes.sort_unstable();
     let mut spare = 0;
@@ -63,9 +64,11 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
             && spare_zones(catalogue, group, group.voters.iter().copied()) == 0
     };
     let groups: Vec<&GroupHealth> = survey.groups.iter().filter(needs_a_zone).collect();
+
     if groups.is_empty() || catalogue.zones().len() < SPREAD_MIN {
         return Vec::new();
     }
+
     let line = |group: &&GroupHealth| {
         let voter = |node: &NodeId| format!("{node} ({})", catalogue.zone_of(*node).unwrap_or("no zone"));
         format!("raft group {}: {}", group.group, named("voter", group.voters.iter().map(voter)))

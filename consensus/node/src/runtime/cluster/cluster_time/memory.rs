@@ -71,10 +71,12 @@ impl Corrections {
     /// Adds a period, and merges it with those that it touches.
     fn unite(&mut self, mut start: i64, mut end: i64) {
         self.steps.retain(|at, ms| {
-            let (from, to) = (at.get().saturating_sub(*ms), at.get());
+            let from = at.get().saturating_sub(*ms);
+            let to = at.get();
             let is_apart = to < start || from > end;
             if !is_apart {
-                (start, end) = (start.min(from), end.max(to));
+                start = start.min(from);
+                end = end.max(to);
             }
             is_apart
         });

@@ -280,14 +280,19 @@ impl TimeState {
         let readings = self.with_own(round, now);
         self.heard = round.readings.keys().copied().collect();
         readings.iter().for_each(|one| self.corrections.merge(&one.report.memory.corrections));
+
         let clocks = Bounds::of(&readings, round.nodes, |report| report.clock);
-        let (has_half, has_majority) = (readings.len() * 2 >= round.nodes, readings.len() * 2 > round.nodes);
+        let has_half = readings.len() * 2 >= round.nodes;
+        let has_majority = readings.len() * 2 > round.nodes;
         let follows = seeded!(FollowClockJump) && agree(clocks.lower, clocks.upper)
             || seeded!(FollowLowerClock) && !agree(clocks.lower, clocks.upper);
+
         if has_half && follows {
-            (self.origin, self.certainty) = (clocks.lower, Certainty::Agreed);
+            self.origin = clocks.lower;
+            self.certainty = Certainty::Agreed;
             return;
         }
+
         let own = self.is_known().then_some(self.origin);
         // A time from before a confirmation must not replace the memory of the confirmed one.
         let needed = if self.report(now).resumes() { self.confirmations } else { 0 };
@@ -298,21 +303,25 @@ impl TimeState {
         let told = knowing.clone().map(|one| one.low(one.report.time));
         let others = knowing.clone().map(|one| one.report.memory.confirmations).zip(told.clone());
         let supported = clocks.supported(own.map(|own| (self.confirmations, own)).into_iter().chain(others));
+
         if let Some(&origin) = supported.first() {
             if supported.iter().any(|other| !agree(*other, origin)) {
                 let lowest = supported.into_iter().fold(origin, i64::min);
-                (self.origin, self.certainty) = (own.unwrap_or(lowest), Certainty::Jumped);
+                self.origin = own.unwrap_or(lowest);
+                self.certainty = Certainty::Jumped;
                 self.doubted = self.doubted.into_iter().chain([lowest, self.origin]).min();
                 return;
             }
             return self.settle(if has_half { clocks.nearest(origin) } else { origin }, &readings, now);
         }
+
         if seeded!(FollowLowerClock)
             && has_majority
             && clocks.all.iter().any(|one| !agree(*one, clocks.lower))
         {
             return self.settle(clocks.lower, &readings, now);
         }
+
         let clocks_agree = round.is_current && has_majority && agree(clocks.lower, clocks.upper);
         if clocks_agree && is_confirmed(clocks.lower, &readings) {
             return self.settle(clocks.lower, &readings, now);
@@ -321,16 +330,19 @@ impl TimeState {
             if own.is_none() {
                 self.confirmations = self.confirmations.max(confirmations(knowing));
             }
-            (self.origin, self.certainty) = (origin, Certainty::Jumped);
+            self.origin = origin;
+            self.certainty = Certainty::Jumped;
             return self.begin_doubt();
         }
+
         let guess = Bounds::of(&readings, round.nodes, |report| report.time).lower;
         if clocks_agree && agree(guess, clocks.lower) {
             return self.settle(clocks.lower, &readings, now);
         }
+
         let is_bound = round.is_current && (has_majority || has_half && self.has_waited(now));
-        (self.origin, self.certainty) =
-            (guess, if is_bound { Certainty::LowerBound } else { Certainty::Unknown });
+        self.origin = guess;
+        self.certainty = if is_bound { Certainty::LowerBound } else { Certainty::Unknown };
         // A leader may stamp records with this guess, and never come back to say so.
         if is_bound {
             self.begin_doubt();
@@ -365,7 +377,10 @@ impl TimeState {
         if step_ms > LAG_MS_MAX {
             self.corrections.add(now.time(origin), step_ms);
         }
-        (self.origin, self.certainty, self.doubted) = (origin, Certainty::Agreed, None);
+
+        self.origin = origin;
+        self.certainty = Certainty::Agreed;
+        self.doubted = None;
         self.confirmations = confirmations(readings);
     }
 
@@ -378,7 +393,8 @@ impl TimeState {
         now: Moment,
     ) -> Result<bool, OtherTime> {
         self.update(round, now);
-        let (readings, is_agreed) = (self.with_own(round, now), self.certainty == Certainty::Agreed);
+        let readings = self.with_own(round, now);
+        let is_agreed = self.certainty == Certainty::Agreed;
         let clocks = Bounds::of(&readings, round.nodes, |report| report.clock);
         let distance = |origin: &i64| origin.abs_diff(now.origin(time));
         let nearest = clocks.all.iter().map(|clock| clocks.nearest(*clock)).min_by_key(distance);
@@ -386,6 +402,7 @@ impl TimeState {
         if distance(&origin) > CONFIRMED_MS_MAX {
             return Err(OtherTime { seconds: distance(&origin) / 1_000 });
         }
+
         self.settle(origin, &readings, now);
         self.confirmations = self.confirmations.saturating_add(u32::from(!is_agreed));
         Ok(!is_agreed)
@@ -427,6 +444,7 @@ impl TimeState {
         if seeded!(ExpireByOwnClock) {
             return Some(TimestampMs(now.wall.saturating_sub_unsigned(age_ms)));
         }
+
         let since = TimestampMs(now.time(self.origin).get().saturating_sub_unsigned(age_ms));
         self.is_settled().then(|| self.corrections.lowest_stamp(since))
     }

@@ -61,7 +61,8 @@ impl Nodes {
     fn pass(&mut self, ms: i64) {
         self.now += ms;
         for node in (0..self.errors.len()).rev() {
-            let (round, now) = (self.round(node), self.moment(node));
+            let round = self.round(node);
+            let now = self.moment(node);
             if let Some(state) = &mut self.running[node] {
                 state.update(&round, now);
                 self.saved[node] = state.memory(now);
@@ -70,7 +71,8 @@ impl Nodes {
     }
 
     fn confirm(&mut self, error: i64) -> Result<bool, OtherTime> {
-        let (round, now) = (self.round(0), self.moment(0));
+        let round = self.round(0);
+        let now = self.moment(0);
         let result = self.running[0].as_mut().unwrap().confirm(TimestampMs(self.now + error), &round, now);
         self.pass(0);
         result
@@ -128,6 +130,7 @@ fn a_jump_of_all_clocks_lasts_through_restarts_until_they_return() {
             nodes.restart(0..count, if error > 0 { HOUR / 4 } else { 0 });
             nodes.expect(0, Some(TimeDoubt::Jumped));
         }
+
         nodes.errors.fill(0);
         nodes.pass(1_000);
         nodes.expect(0, None);
@@ -150,6 +153,7 @@ fn a_confirmation_reaches_all_nodes_and_makes_no_record_older() {
     let mut nodes = Nodes::agreed(3);
     nodes.errors.fill(8 * DAY);
     nodes.pass(1_000);
+
     let stamp = nodes.now;
     assert!(nodes.confirm(0).is_err(), "no clock shows that time");
     assert_eq!((nodes.confirm(8 * DAY + 30_000), nodes.confirm(8 * DAY)), (Ok(true), Ok(false)));
@@ -165,6 +169,7 @@ fn after_missed_confirmation(error: i64, keeps_running: bool) -> Nodes {
     let mut nodes = Nodes::agreed(3);
     nodes.errors.fill(error);
     nodes.pass(1_000);
+
     let absent = nodes.running[2].take();
     assert_eq!(nodes.confirm(error), Ok(true));
     nodes.restart(2..3, HOUR / 4);
@@ -181,7 +186,8 @@ fn a_node_that_has_missed_a_confirmation_learns_it_from_a_restarted_one() {
         for keeps_running in [false, true] {
             let mut nodes = after_missed_confirmation(error, keeps_running);
             nodes.start(1);
-            let (round, now) = (Round { is_current: false, ..nodes.round(1) }, nodes.moment(1));
+            let round = Round { is_current: false, ..nodes.round(1) };
+            let now = nodes.moment(1);
             nodes.running[1].as_mut().unwrap().update(&round, now);
             nodes.pass(1_000);
             nodes.expect(error, None);
@@ -245,6 +251,7 @@ fn two_nodes_that_start_with_different_clocks_take_the_earlier_time_and_keep_its
         nodes.errors[0] = error;
         nodes.restart(0..2, 10 * DAY);
         nodes.expect(error.min(0), Some(TimeDoubt::Disputed));
+
         let stamp = nodes.now + error.min(0);
         nodes.restart(1..3, HOUR);
         nodes.expect(0, None);
@@ -314,11 +321,16 @@ fn two_nodes_with_different_times_remove_nothing_until_a_clock_or_an_operator_de
     let remedies: [fn(&mut Nodes); 3] =
         [|nodes| nodes.errors[1] = 0, |nodes| nodes.start(2), |nodes| assert_eq!(nodes.confirm(0), Ok(true))];
     for remedy in remedies {
-        let (mut nodes, mut suspended) = (Nodes::agreed(3), Nodes::agreed(1));
-        (suspended.errors[0], suspended.saved[0]) = (-2 * DAY, Memory::default());
+        let mut nodes = Nodes::agreed(3);
+        let mut suspended = Nodes::agreed(1);
+        suspended.errors[0] = -2 * DAY;
+        suspended.saved[0] = Memory::default();
         suspended.restart(0..1, 0);
-        (nodes.errors[1], nodes.running[1], nodes.running[2]) = (-2 * DAY, suspended.running[0].take(), None);
+        nodes.errors[1] = -2 * DAY;
+        nodes.running[1] = suspended.running[0].take();
+        nodes.running[2] = None;
         nodes.pass(1_000);
+
         let stamp = nodes.now - 2 * DAY;
         assert!(!nodes.removes(stamp));
         assert!(nodes.all().all(|(_, state, now)| state.doubt(now).is_some()));
@@ -340,6 +352,7 @@ fn only_new_records_of_the_current_leader_can_show_that_its_time_is_behind() {
         let alone = Round { readings: [].into(), nodes: 1, is_current: true };
         let now = time.lock().1;
         time.lock().0.update(&alone, now);
+
         let entry = Entry { term: 2, index: 7, context: context.clone().into(), ..Entry::default() };
         time.check_stamps(&Message { term, commit, entries: vec![entry].into(), ..Message::default() });
         let (mut state, now) = time.lock();
@@ -360,6 +373,7 @@ fn format_2_bytes_never_change() {
         corrections,
         confirmations: 6,
     };
+
     let bytes = include_bytes!("../../../../testdata/format-2/time.bin");
     assert_eq!(memory.encode(), bytes);
     for at in 0..bytes.len() {
@@ -367,6 +381,7 @@ fn format_2_bytes_never_change() {
         changed[at] ^= 4;
         assert_eq!((Memory::decode(&changed), Memory::decode(&bytes[..at])), (None, None));
     }
+
     let now = Moment { wall: 9, monotonic: 0 };
     let report = include_bytes!("../../../../testdata/format-2/time-report.bin");
     assert_eq!(TimeReport::from_bytes(report), Ok(TimeState::new(memory, now).report(now)));

@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
-    let (reason, generation) = (|| "why".to_owned(), tidelog_wire::ids::Generation(4));
+    let reason = || "why".to_owned();
+    let generation = tidelog_wire::ids::Generation(4);
     let applied = |outcome| ForwardOutcome::Applied { outcome, replica: None };
     let all = [
         ForwardOutcome::Applied { outcome: Outcome::NodeRegistered, replica: Some(ReplicaId(9)) },
@@ -18,9 +19,11 @@ fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
         ForwardOutcome::NotNow { reason: reason() },
         ForwardOutcome::Unknown { reason: reason() },
     ];
+
     for asked in all {
         assert_eq!(ForwardOutcome::of_answer(Ok(asked.encode())), asked);
     }
+
     for bytes in [&[][..], &[3], &[3, 0, 0], &[9, 9], &[255; 40]] {
         assert!(
             matches!(
@@ -37,7 +40,8 @@ fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
 /// forgotten the lost replica. So the node never got a catalogue.
 #[test]
 fn a_repeated_request_for_a_replacement_replica_returns_its_id() {
-    let (group, replica) = (GroupId::META, ReplicaId(3));
+    let group = GroupId::META;
+    let replica = ReplicaId(3);
     assert!(grants_replica(&Outcome::Refused(Refusal::UnknownReplica { group, replica })));
     assert!(!grants_replica(&Outcome::Refused(Refusal::LastVoter { group, replica })));
 }

@@ -66,10 +66,13 @@ impl Failures {
         if is_full && all.len() >= SERIES_MAX {
             return;
         }
+
         let series =
             all.entry(subject).or_insert_with(|| Series { first: now, last: now, ..Series::default() });
         series.longest_pause = series.longest_pause.max(now.saturating_sub(series.last));
-        (series.last, series.attempts, series.error) = (now, series.attempts.saturating_add(1), error);
+        series.last = now;
+        series.attempts = series.attempts.saturating_add(1);
+        series.error = error;
     }
 }
 
@@ -78,11 +81,12 @@ pub fn note_attempt(task: &'static str, subject: impl Display, error: Option<imp
     let Some(current) = Watched::current() else { return };
     let watchdog = &current.watchdog;
     if let Some(error) = error {
-        let (now, error) =
-            (watchdog.clock.now(), one_line(&format!("{subject}: {error}"), EVENT_TEXT_BYTES_MAX));
+        let now = watchdog.clock.now();
+        let error = one_line(&format!("{subject}: {error}"), EVENT_TEXT_BYTES_MAX);
         locked(&watchdog.known).failures.add(task, subject.to_string(), error, now);
         return;
     }
+
     let mut known = locked(&watchdog.known);
     if let Some(all) = known.failures.0.get_mut(task).filter(|all| !all.is_empty()) {
         all.remove(&subject.to_string());

@@ -21,7 +21,8 @@ impl Watchdog {
         pace: Pace,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> Job {
-        let (watchdog, task) = (Arc::clone(self), Box::pin(task));
+        let watchdog = Arc::clone(self);
+        let task = Box::pin(task);
         Box::pin(async move {
             if Watched::current().is_some() {
                 name_task(name, pace);

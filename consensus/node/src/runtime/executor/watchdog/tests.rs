@@ -46,7 +46,8 @@ impl World {
 
 #[tokio::test]
 async fn hours_of_slow_file_operations_are_progress_and_one_that_hangs_is_not() {
-    let (world, storage) = (World::new(), Watchdog::storage(SimDisk::new(1).storage()));
+    let world = World::new();
+    let storage = Watchdog::storage(SimDisk::new(1).storage());
     let World { watchdog, executor, .. } = world.clone();
     let (go, gone) = tokio::sync::oneshot::channel();
     let (end, ended) = tokio::sync::oneshot::channel();
@@ -56,11 +57,13 @@ async fn hours_of_slow_file_operations_are_progress_and_one_that_hangs_is_not() 
             storage.list(Path::new("/")).unwrap();
             assert_eq!(world.stalls_after(Duration::from_secs(29)), []);
         }
+
         let stalls = files::during("sync a file", || world.stalls_after(DISK_MAX));
         assert_eq!(stalls, [("compaction", StallCause::Disk(DISK_MAX, "sync a file"))]);
         assert_eq!(world.stalls_after(Duration::ZERO), []);
         end.send(()).unwrap();
     };
+
     let task = async move { executor.start_blocking(work).await.unwrap() };
     let mut task = watchdog.watch("compaction", Pace::Regular, task);
     assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
@@ -79,6 +82,7 @@ async fn only_a_regular_task_must_wake_and_not_before_its_sleep_ends() {
         assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         task
     });
+
     assert_eq!(world.stalls_after(HOUR), []);
     assert_eq!(world.stalls_after(SILENCE_MAX), [("retention", StallCause::Silent(SILENCE_MAX))]);
     drop(tasks);
@@ -102,7 +106,8 @@ async fn a_thread_hangs_also_outside_of_the_storage() {
 /// Regression: a task that failed and retried for ever counted as alive.
 #[tokio::test]
 async fn only_failures_without_a_success_between_them_are_a_stall_and_only_while_they_are_retried() {
-    let (world, minute) = (World::new(), Duration::from_secs(60));
+    let world = World::new();
+    let minute = Duration::from_secs(60);
     let task = world.watchdog.add("compaction", Kind::Task(Pace::OnDemand), None);
     let attempt = |error: Option<&str>| {
         task.run(|| {
@@ -111,10 +116,12 @@ async fn only_failures_without_a_success_between_them_are_a_stall_and_only_while
         });
         world.stalls_after(minute)
     };
+
     let refused = Some("refused");
     for error in [refused, refused, None, refused, refused] {
         assert_eq!(attempt(error), []);
     }
+
     assert_eq!(
         attempt(refused),
         [("compaction", StallCause::Failing(2 * minute, "log 1: refused".to_owned()))]
@@ -128,13 +135,15 @@ async fn only_failures_without_a_success_between_them_are_a_stall_and_only_while
 /// which began the scrub again.
 #[tokio::test]
 async fn a_task_that_waits_behind_another_one_is_not_stalled() {
-    let (world, (release, turn)) = (World::new(), tokio::sync::oneshot::channel::<()>());
+    let world = World::new();
+    let (release, turn) = tokio::sync::oneshot::channel::<()>();
     let mut task = world.watchdog.watch("compaction", Pace::Regular, async move {
         behind_other_task(turn).await.unwrap();
         std::future::pending::<()>().await;
     });
     assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     assert_eq!(world.stalls_after(HOUR), []);
+
     release.send(()).unwrap();
     assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     assert_eq!(world.stalls_after(HOUR), [("compaction", StallCause::Silent(HOUR))]);

@@ -21,7 +21,8 @@ fn outside(remedy: Remedy) -> HaltReason {
 fn a_replica_halted_by_its_disk_is_restarted_with_growing_pauses() {
     let switch = HaltReason::InstallUnfinished { group: GROUP, index: RaftIndex(9) };
     for reason in [switch, outside(Remedy::Restart)] {
-        let (statuses, mut stopped) = (stopped(reason), Stopped::default());
+        let statuses = stopped(reason);
+        let mut stopped = Stopped::default();
         let tries: Vec<u64> = (0..400)
             .filter(|second| !stopped.due(&statuses, Duration::from_secs(*second)).is_empty())
             .collect();
@@ -33,7 +34,8 @@ fn a_replica_halted_by_its_disk_is_restarted_with_growing_pauses() {
 /// replace it.
 #[test]
 fn a_replica_halted_by_a_bug_is_restarted_once() {
-    let (statuses, mut stopped) = (stopped(outside(Remedy::RestartOnce)), Stopped::default());
+    let statuses = stopped(outside(Remedy::RestartOnce));
+    let mut stopped = Stopped::default();
     let helped: Vec<_> =
         (0..1_000).flat_map(|second| stopped.due(&statuses, Duration::from_secs(second))).collect();
     assert_eq!(helped.first(), Some(&(GROUP, ReplicaId(7), Help::Restart)));
@@ -47,7 +49,8 @@ fn a_replica_that_a_restart_cannot_help_is_not_restarted() {
     let entry = tidelog_consensus::core::EntryId::default();
     let conflict = HaltReason::CommittedConflict { group: GROUP, sent: entry, held: entry };
     for reason in [conflict, outside(Remedy::Replace)] {
-        let (statuses, mut stopped) = (stopped(reason), Stopped::default());
+        let statuses = stopped(reason);
+        let mut stopped = Stopped::default();
         assert!((0..400).all(|second| stopped.due(&statuses, Duration::from_secs(second)).is_empty()));
     }
 }

@@ -23,9 +23,11 @@ fn is_due(scrubs: &Scrubs) -> bool {
 #[test]
 fn a_log_is_scrubbed_again_only_for_new_damage_and_not_within_an_hour() {
     let mut scrubs = Scrubs::default();
-    let (known, new) = ([range(0, 9)], [range(0, 9), range(20, 30)]);
+    let known = [range(0, 9)];
+    let new = [range(0, 9), range(20, 30)];
     scrubs.note(seconds(0), known.iter());
     assert!(is_due(&scrubs));
+
     scrubs.logs.insert(LOG, Scrub::Done { at: seconds(10), found: vec![Offset(0)..Offset(9)] });
     scrubs.note(seconds(3_000), new.iter());
     assert!(!is_due(&scrubs), "an hour has not passed");
@@ -43,6 +45,7 @@ fn repairs_during_a_long_scrub_have_growing_pauses() {
     let mut scrubs = Scrubs::default();
     let damage = [range(0, 9)];
     scrubs.note(seconds(0), damage.iter());
+
     let mut repairs = Vec::new();
     for now in (0..1_000).map(seconds) {
         if !scrubs.holds_back(now, &damage) {
@@ -50,6 +53,7 @@ fn repairs_during_a_long_scrub_have_growing_pauses() {
             repairs.push(now.as_secs());
         }
     }
+
     assert_eq!(repairs, [60, 120, 240, 480, 960]);
     scrubs.logs.insert(LOG, Scrub::Done { at: seconds(1_000), found: Vec::new() });
     assert!(!scrubs.holds_back(seconds(1_000), &damage), "the scrub has ended");

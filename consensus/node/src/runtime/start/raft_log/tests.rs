@@ -31,6 +31,7 @@ async fn served() -> (TempDir, NodeConfig) {
     // A higher version causes a checkpoint, and a start could begin at its summary, behind the damage.
     let mut first = config(&dir);
     first.tuning.apply_version_max = GENESIS_VERSION;
+
     let node = Node::start(first).await.unwrap();
     serves(&node).await;
     // Each is written and synced before the next. With fewer batches behind it, damage looks like a
@@ -39,6 +40,7 @@ async fn served() -> (TempDir, NodeConfig) {
         let command = Command::Meta(MetaCommand::MintProducer);
         node.submit(GroupId::META, command, TIMEOUT).await.unwrap();
     }
+
     node.abandon().await;
     let config = config(&dir);
     (dir, config)
@@ -102,11 +104,13 @@ async fn raft_log_refused() {
     let away = config.data_dir.join("away");
     OsStorage.rename(&mark, &away).unwrap();
     OsStorage.create_dir(&mark).unwrap();
+
     let error = Node::start(config.clone()).await.unwrap_err();
     assert!(error.to_string().starts_with("E1101"), "{error}");
     // Nothing was changed: with the file back in its place the node is what it was.
     OsStorage.remove_dir(&mark).unwrap();
     OsStorage.rename(&away, &mark).unwrap();
+
     let node = Node::start(config).await.unwrap();
     assert_eq!(halted(&node), []);
     node.abandon().await;
@@ -116,7 +120,8 @@ async fn raft_log_refused() {
 fn with_bad_block(config: &NodeConfig) -> NodeConfig {
     let mut config = config.clone();
     config.open_raft_log = |_, _, _, _| {
-        let (disk, path) = (SimDisk::new(1), Path::new("/raft/sim.log"));
+        let disk = SimDisk::new(1);
+        let path = Path::new("/raft/sim.log");
         let open = || SimLog::open(disk.storage(), Path::new("/raft"), SimLogOptions::default());
         drop(open());
         disk.storage().open(path, OpenMode::ReadWrite).unwrap().write_at(Position(0), &[b"data"]).unwrap();
@@ -134,6 +139,7 @@ async fn raft_log_unreadable() {
     let voters = [config.node, NodeId(8), NodeId(9)];
     engine.write_checkpoint(&genesis_checkpoint(GroupId::META, &voters, &[GROUP])).unwrap();
     drop(engine);
+
     let node = Node::start(with_bad_block(&config)).await.unwrap();
     assert!(node.needs_rejoin());
     assert_eq!(halted(&node), [GroupId::META, GROUP]);
@@ -167,6 +173,7 @@ async fn raft_log_of_a_group_lost() {
     batch.put(GROUP.get(), b"hard-state".to_vec(), b"spoiled".to_vec()).unwrap();
     engine.write(&mut batch, true).unwrap();
     drop(engine);
+
     let node = Node::start(config).await.unwrap();
     assert_eq!(halted(&node), [GROUP]);
     assert!(!node.needs_rejoin(), "the other group has forgotten nothing");
@@ -185,6 +192,7 @@ async fn where_one_replica_is_forgotten_none_runs() {
     let first = genesis_checkpoint(GROUP, &[config.node], &[GROUP]);
     engine.write_checkpoint(&Checkpoint { group: forgotten, ..first }).unwrap();
     drop(engine);
+
     let node = Node::start(config).await.unwrap();
     assert!(node.needs_rejoin());
     assert_eq!(halted(&node), [GroupId::META, GROUP, forgotten]);
@@ -199,6 +207,7 @@ fn every_sight_meets_exactly_one_row_and_every_row_has_its_scenario() {
             assert_eq!(rows, 1, "{part:?}, {seen:?}");
         }
     }
+
     let rows: BTreeSet<_> = TABLE.iter().map(|row| row.name).collect();
     assert_eq!(rows, SCENARIOS.iter().copied().collect());
 }
@@ -223,6 +232,7 @@ async fn a_large_raft_log_does_not_evict_other_quarantined_files_of_the_same_sta
     let stray = config.data_dir.join("checkpoints").join("1").join("stray");
     OsStorage.open(&stray, OpenMode::CreateNew).unwrap().write_at(Position(0), &[b"somebody's"]).unwrap();
     spoil(&config);
+
     // More than the quarantine may hold, of which the disk has to give one block.
     let large = config.data_dir.join("raft").join("large");
     OsStorage.open(&large, OpenMode::CreateNew).unwrap().write_at(Position(2 << 30), &[b"end"]).unwrap();
@@ -244,13 +254,16 @@ async fn served_with_volume() -> (TempDir, NodeConfig) {
 #[tokio::test]
 async fn a_missing_volume_is_no_lost_raft_log() {
     let (dir, config) = served_with_volume().await;
-    let (volume, away) = (dir.path().join("volume"), dir.path().join("away"));
+    let volume = dir.path().join("volume");
+    let away = dir.path().join("away");
     OsStorage.rename(&volume, &away).unwrap();
+
     let error = Node::start(config.clone()).await.unwrap_err();
     assert!(error.to_string().starts_with("E0231"), "{error}");
     let error =
         crate::unsafe_recovery::accept_loss(&config.storage, &config.data_dir, TimestampMs(0)).unwrap_err();
     assert!(error.to_string().starts_with("E0231"), "{error}");
+
     OsStorage.rename(&away, &volume).unwrap();
     let node = Node::start(config).await.unwrap();
     assert_eq!(halted(&node), []);
@@ -261,8 +274,8 @@ async fn a_missing_volume_is_no_lost_raft_log() {
 #[tokio::test]
 async fn a_release_without_volumes_does_not_begin_an_empty_raft_log() {
     let (_dir, config) = served_with_volume().await;
-    let (dir, policy) =
-        (config.data_dir.join("raft"), Arc::new(tidelog_consensus::raft_log::AbortOnSyncFailure));
+    let dir = config.data_dir.join("raft");
+    let policy = Arc::new(tidelog_consensus::raft_log::AbortOnSyncFailure);
     let opened = (config.open_raft_log)(config.storage, &dir, config.tuning.raft_log, policy);
     assert_eq!(opened.err().map(|error| Seen::of(&error)), Some(Seen::Refused));
 }

@@ -52,7 +52,8 @@ impl ApplyThread {
     pub(super) fn flush_due_buffers(&mut self) {
         let Some(logs) = self.state.buffering.next_interval(self.clock.now()) else { return };
         self.machines.allow_write_buffers(logs);
-        let (mut buffered, mut worst) = (Vec::new(), Flushed::Done);
+        let mut buffered = Vec::new();
+        let mut worst = Flushed::Done;
         for (group, _) in self.machines.all_applied() {
             if self.machines.has_buffers(group) {
                 buffered.push((group, ()));
@@ -60,11 +61,13 @@ impl ApplyThread {
                 worst = worst.max(self.flushed(group, None));
             }
         }
+
         self.in_parallel(
             buffered,
             |machines, group, ()| machines.flush_buffers(group).err(),
             |this, group, error| worst = worst.max(this.flushed(group, error)),
         );
+
         if worst == Flushed::NotYet {
             // Only checkpoints free the space of removed records, and they need these frames.
             self.checkpointer.send(CheckpointerInput::MakeSpace).unwrap_or_default();

@@ -25,6 +25,7 @@ impl ApplyThread {
         if tasks.is_empty() {
             return;
         }
+
         let is_worth_it = self.shared_bytes(tasks) >= self.state.parallel.bytes_min.max(1);
         let mut joined: BTreeMap<GroupId, Vec<Committed>> = BTreeMap::new();
         for task in tasks.drain(..) {
@@ -35,6 +36,7 @@ impl ApplyThread {
                 self.apply(task);
             }
         }
+
         let is_observed = self.observer.is_some();
         self.in_parallel(
             joined.into_iter().collect(),
@@ -72,11 +74,13 @@ impl ApplyThread {
             }
             return;
         };
+
         let mut jobs = Vec::with_capacity(inputs.len());
         for (group, input) in inputs {
             let mut lent = self.machines.lend(group);
             jobs.push(move || (group, work(&mut lent, group, input), lent));
         }
+
         for (group, result, lent) in pool.run(jobs) {
             self.machines.take_back(lent);
             self.published.set_apply_began(self.clock.now());

@@ -29,6 +29,7 @@ impl ApplyThread {
         {
             return;
         }
+
         self.state.reconcile_due = false;
         self.state.reconciling.clear();
         self.state.reconciled_at = now;
@@ -75,6 +76,7 @@ impl ApplyThread {
         if refuse_new(&command, || self.machines.catalogue()).is_some() {
             return None;
         }
+
         let token = self.waiters.token();
         let Some((context, data)) = command::try_encode(command) else {
             tracing::error!(%group, "a command of this node is too long for an entry; report this as a bug");

@@ -41,6 +41,7 @@ impl Removals {
         ) {
             self.0.insert(group, Removal { checkpoints_left: CHECKPOINTS, idle_since: now });
         }
+
         let Some(removal) = self.0.get_mut(&group) else { return };
         removal.idle_since = now;
         if *outcome == Outcome::CheckpointDue {

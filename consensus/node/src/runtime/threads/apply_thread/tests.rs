@@ -141,11 +141,13 @@ fn a_group_continues_by_itself_once_a_full_disk_has_free_space() {
     world.apply(4);
     world.apply(5);
     assert_eq!(world.applied(), RaftIndex(3));
+
     let told = world.told();
     assert!(
         told.iter().any(|input| matches!(input, Input::TransferLeader { group: GROUP, to: None })),
         "{told:?}"
     );
+
     world.later();
     assert_eq!(world.applied(), RaftIndex(3));
     let told = world.told();
@@ -168,7 +170,8 @@ fn bundle(index: u64, logs: &[LogId]) -> Committed {
     let batch_bytes = u32::try_from(batch.len()).unwrap();
     let append =
         |log: &LogId| BundledAppend { log: *log, append_time: TimestampMs(1), owner: None, batch_bytes };
-    let (appends, batches) = (logs.iter().map(append).collect(), batch.repeat(logs.len()).into());
+    let appends = logs.iter().map(append).collect();
+    let batches = batch.repeat(logs.len()).into();
     committed(index, Command::Bundle { appends, batches })
 }
 
@@ -231,10 +234,12 @@ fn proposers_on_a_full_disk_get_an_answer_once_another_node_leads() {
     let mut world = World::new();
     world.thread.take(ApplyInput::Leads { group: GROUP, here: true });
     world.disk.set_free_bytes(0);
+
     let mut first = world.apply_proposed(4);
     assert!(first.try_recv().is_err(), "no other node leads, so this one may still send the outcome");
     world.thread.take(ApplyInput::Leads { group: GROUP, here: false });
     assert_eq!(first.try_recv().unwrap(), ELSEWHERE);
+
     let mut second = world.apply_proposed(5);
     assert_eq!(second.try_recv().unwrap(), ELSEWHERE);
     world.disk.set_free_bytes(1 << 30);
@@ -288,15 +293,18 @@ fn the_checkpointer_installs_snapshots_and_closing_the_group_waits_for_it() {
         world.thread.machines.applied(GROUP).is_none(),
         "apply does not write files that are being replaced"
     );
+
     let (done, mut closed) = oneshot::channel();
     world.thread.take(ApplyInput::Close(GROUP, done));
     assert!(closed.try_recv().is_err(), "the files are still being moved");
     world.thread.take(ApplyInput::Installed(offered(), Ok(())));
     assert_eq!(closed.try_recv(), Ok(vec![LOG]));
+
     let told = world.told();
     assert!(matches!(told.as_slice(), [Input::SnapshotInstalled { group: GROUP, .. }]), "{told:?}");
     // If the installation fails, the replica is halted, and the request to close it gets an answer.
     world.thread.take(ApplyInput::Install(offered()));
+
     let (done, mut closed) = oneshot::channel();
     world.thread.take(ApplyInput::Close(GROUP, done));
     let failed = ReplicaError::NoAnswer { limit: Duration::ZERO };
@@ -326,6 +334,7 @@ fn a_log_that_has_written_a_mebibyte_is_synced_before_its_checkpoint() {
             .take(ApplyInput::Apply(ApplyTask { group: GROUP, entries: vec![append_of(index, &value)] }));
         asked.extend(world.kept().into_iter().map(|input| (index, input)));
     }
+
     let at: Vec<u64> = asked.iter().map(|(index, _)| *index).collect();
     assert_eq!(at, [7], "four appends of 300 KiB exceed 1 MiB, three do not");
     for (_, input) in asked {
@@ -385,13 +394,15 @@ fn producers_expire_although_nothing_else_changes() {
     let mut world = World::new();
     let is_expiry = |input: &Input| {
         let Input::Propose { group, entry, .. } = input else { return false };
-        let (context, data) = (entry.context.clone(), entry.data.clone());
+        let context = entry.context.clone();
+        let data = entry.data.clone();
         let entry = raft::eraftpb::Entry { context, data, ..raft::eraftpb::Entry::default() };
         matches!(
             command::decode(*group, &entry),
             Ok(Some(Command::Log { log: LOG, command: LogCommand::ExpireProducers { .. } }))
         )
     };
+
     let expiries = |world: &mut World, minutes: u64| {
         *world.clock.0.lock().unwrap() = Duration::from_secs(minutes * 60);
         world.thread.work(&mut vec![ApplyInput::Round]);
@@ -511,7 +522,8 @@ fn after_a_fatal_error_or_a_stop_the_files_have_all_frames_and_get_each_further_
     for end in ends {
         let mut world = World::with_buffer();
         let file_bytes = |world: &World| world.thread.machines.readers().reader(LOG).unwrap().file_bytes();
-        let (before, of_three) = (file_bytes(&world), world.engine.bytes_buffered());
+        let before = file_bytes(&world);
+        let of_three = world.engine.bytes_buffered();
         end(&mut world);
         assert_eq!(file_bytes(&world), before + of_three);
         world.apply(1_003);

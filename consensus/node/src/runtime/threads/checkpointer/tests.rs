@@ -35,6 +35,7 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
         clock: Arc::new(SystemClock::default()),
         fatal: fatal.clone(),
     };
+
     let mut checkpointer = Checkpointer {
         inputs: asked,
         apply,
@@ -49,6 +50,7 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
         fatal,
         measured: Measured { scarce_bytes: Some(1 << 20), ..Measured::default() },
     };
+
     inputs.into_iter().for_each(|input| asking.send(input).unwrap());
     drop(asking);
     std::thread::spawn(move || run(&mut checkpointer)).join().unwrap();
@@ -109,6 +111,7 @@ async fn a_sync_after_a_refused_write_does_not_end_the_process() {
     let value = vec![b'x'; 400 << 10];
     let entries = (4..=6).map(|index| append_of(index, &value)).collect();
     assert!(machines.apply(ApplyTask { group: GROUP, entries }).stopped.is_none());
+
     disk.inject(Fault::next(Operation::Write, Failure::Io).on_path(".seg"));
     assert!(machines.apply(ApplyTask { group: GROUP, entries: vec![append(7)] }).stopped.is_some());
     let mut inputs: Vec<_> = machines.early_syncs(GROUP).into_iter().map(CheckpointerInput::Sync).collect();
@@ -125,6 +128,7 @@ async fn unreadable_old_files_stay_and_do_not_end_the_process() {
     let disk = SimDisk::new(1);
     let (engine, _) = machines_with_a_batch(&disk);
     disk.inject(Fault::next(Operation::Create, Failure::Io).on_path("sim.log.tmp"));
+
     let compaction = Compaction { group: GROUP, first_kept: RaftIndex(1) };
     assert_eq!(
         fatal_messages(&disk, engine, vec![CheckpointerInput::Compact(compaction)]),

@@ -54,6 +54,7 @@ async fn answers_leave_before_commit_notices() {
     });
     let message = Message { msg_type: MessageType::MsgAppend, ..Message::default() };
     let notice = Outgoing { to: NodeId(1), lane: Lane::Append, group: GroupId(1), message };
+
     assert!(is_notice(&notice));
     let peers: Arc<dyn Peers> = Arc::<Order>::clone(&order);
     after(
@@ -69,9 +70,10 @@ async fn answers_leave_before_commit_notices() {
 /// caller was awake, and every second sync had one record.
 #[tokio::test]
 async fn the_callers_of_one_write_wake_together() {
-    let (inbox, waiters) = (Inbox::new(Arc::new(TokioExecutor::current())), Arc::new(Waiters::default()));
-    let ((first, mut first_reply), (second, mut second_reply)) =
-        (waiters.enter(1, None), waiters.enter(1, None));
+    let inbox = Inbox::new(Arc::new(TokioExecutor::current()));
+    let waiters = Arc::new(Waiters::default());
+    let (first, mut first_reply) = waiters.enter(1, None);
+    let (second, mut second_reply) = waiters.enter(1, None);
     let outcomes = [first, second].map(|token| (token, Outcome::ProducersExpired)).to_vec();
     std::thread::scope(|scope| scope.spawn(|| inbox.answer(&waiters, outcomes)).join()).unwrap();
     assert!(first_reply.try_recv().is_err(), "the thread leaves it to a task");
@@ -105,6 +107,7 @@ fn the_log_writer_is_woken_although_the_runtime_ends() {
         votes: Vec::new(),
         sync: true,
     }));
+
     let peers: Arc<dyn Peers> = Arc::new(Order::default());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let entered = runtime.enter();

@@ -29,7 +29,8 @@ type Files = BTreeMap<String, Vec<u8>>;
 impl Directory {
     fn new(secret: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (data, storage): (_, Arc<dyn Storage>) = (dir.path().join("data"), Arc::new(OsStorage));
+        let data = dir.path().join("data");
+        let storage: Arc<dyn Storage> = Arc::new(OsStorage);
         let incarnation = Incarnation(1);
         Engine::format(&storage, &data, NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation })
             .unwrap();
@@ -91,8 +92,8 @@ impl Directory {
 fn write(log: &EngineLog, group: u64, (first, last): (u64, u64), term: u64) {
     for index in first..=last {
         let entries = vec![entry(index, term, b"entry")];
-        let (replica, hard_state) =
-            ((index == 1).then_some(ReplicaId(7)), Some(hard_state(term, 7, first - 1)));
+        let replica = (index == 1).then_some(ReplicaId(7));
+        let hard_state = Some(hard_state(term, 7, first - 1));
         log.write(&[GroupWrite { replica, hard_state, ..append(group, entries) }], true).unwrap();
     }
 }
@@ -123,12 +124,15 @@ fn damage_before_a_summary_costs_no_vote_and_no_later_entry() {
     let log = dir.open();
     write(&log, 1, (1, 2), 1);
     write(&log, 2, (1, 5), 1);
+
     // If this batch is lost, the older entries 3 to 5 must not return.
     write(&log, 2, (3, 3), 2);
     write(&log, 3, (1, 3), 1);
+
     let (last_file, end) = end_of(&dir.files());
     log.confirm_entries().unwrap();
     write(&log, 3, (4, 4), 1);
+
     let before = [1, 2, 3].map(|group| log.load(GroupId(group)).unwrap());
     drop(log);
     let is_covered = |name: &str, at| (name, at) < (last_file.as_str(), end);
@@ -155,6 +159,7 @@ fn a_log_whose_rewritten_entries_are_lost_knows_its_end_and_continues_there() {
         log.compact(GroupId(2), RaftIndex(first + 59)).unwrap();
         log.purge().unwrap();
     }
+
     let before = log.load(GroupId(1)).unwrap();
     drop(log);
     dir.flip_each(
@@ -184,9 +189,11 @@ fn replaced_entries_never_return() {
         log.compact(GroupId(2), RaftIndex(first + 59)).unwrap();
         log.purge().unwrap();
     }
+
     log.confirm_entries().unwrap();
     let before = log.load(GroupId(1)).unwrap();
     drop(log);
+
     let is_rewritten = |name: &str, _| name.ends_with(".rewrite");
     dir.flip_each(&dir.files(), 5, is_rewritten, |log| match log.load(GroupId(1)) {
         Ok(_) => drop(check(log, 1, &before)),
@@ -216,6 +223,7 @@ fn damage_after_the_last_summary_changes_nothing() {
     log.confirm_entries().unwrap();
     write(&log, 1, (4, 30), 1);
     drop(log);
+
     let mut flipped = dir.files();
     *flipped.values_mut().nth_back(1).unwrap().last_mut().unwrap() ^= 1;
     dir.set_files(&flipped);
@@ -228,14 +236,18 @@ fn damage_after_the_last_summary_changes_nothing() {
 /// summary in it must not replace the state of this node.
 #[test]
 fn a_summary_inside_a_torn_record_proves_nothing() {
-    let (other, dir) = (Directory::new(2), Directory::new(1));
+    let other = Directory::new(2);
+    let dir = Directory::new(1);
     other.open().confirm_entries().unwrap();
+
     let record = other.files().into_values().next().unwrap();
     let log = dir.open();
     write(&log, 1, (1, 1), 1);
+
     let before = log.load(GroupId(1)).unwrap();
     log.write(&[append(1, vec![entry(2, 1, &record)])], true).unwrap();
     drop(log);
+
     let mut torn = dir.files();
     // The batches in the record have the same file number.
     let first = torn.get_mut("0000000000000001.raftlog").unwrap();

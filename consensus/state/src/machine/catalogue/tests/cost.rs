@@ -12,6 +12,7 @@ fn a_change_copies_no_other_channel() {
     for generation in &all[..100] {
         end(&mut catalogue, *generation, 1);
     }
+
     let published = catalogue.clone();
 
     let new = created(&mut catalogue, "new", 1);

@@ -11,7 +11,8 @@ use crate::channels::settings::Setting;
 use crate::channels::{ChannelChange, LogEnd};
 
 fn any_change_of_nodes_and_groups() -> impl Strategy<Value = MetaCommand> {
-    let (group, id) = ((0_u64..7).prop_map(GroupId), (0_u64..4).prop_map(NodeId));
+    let group = (0_u64..7).prop_map(GroupId);
+    let id = (0_u64..4).prop_map(NodeId);
     let replica = (1_u64..20).prop_map(ReplicaId);
     let want = prop_oneof![Just(Want::Voter), Just(Want::Learner), Just(Want::Gone)];
     let replicas = prop::collection::vec(replica.clone(), 0..4);
@@ -37,7 +38,8 @@ fn any_change_of_nodes_and_groups() -> impl Strategy<Value = MetaCommand> {
             .prop_map(|(group, replica)| MetaCommand::RetireReplica { group, replica }),
         (group.clone(), replica).prop_map(|(group, lost)| MetaCommand::ReplaceReplica { group, lost }),
         (group, 0_u64..9, replicas.clone(), replicas).prop_map(|(group, index, voters, learners)| {
-            let (index, outgoing) = (RaftIndex(index), Vec::new());
+            let index = RaftIndex(index);
+            let outgoing = Vec::new();
             MetaCommand::ReportMembers { group, index, voters, outgoing, learners }
         }),
     ]
@@ -129,6 +131,7 @@ proptest! {
             if number == at {
                 restored = Catalogue::decode(&restored.encode()).unwrap();
             }
+
             let before = straight.clone();
             let outcome = straight.apply(command.clone());
             if matches!(outcome, Outcome::Refused(_)) {

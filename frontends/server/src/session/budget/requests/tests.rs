@@ -34,6 +34,7 @@ async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
     let second = waiting(&eve_again, MIB).await;
     let owner = Some(Principal::User("eve".to_owned()));
     assert_eq!(node.at_limit(), Some(InUse { owner, used: 5 << 20, max: 4 << 20 }));
+
     let other = at_once(bob.take(4 * MIB, true)).await.expect("the queue of another user is not in the way");
     let third = waiting(&carol, MIB).await;
     drop(waiting(&carol, 2 * MIB).await);
@@ -51,10 +52,12 @@ async fn small_requests_wait_only_for_their_own_connection() {
     let _queued = waiting(&large, MIB).await;
     let first = at_once(small.take(SMALL_BYTES_MAX, true)).await.unwrap();
     let _second = at_once(small.take(SMALL_BYTES_MAX, true)).await.unwrap();
+
     // Otherwise many small requests would be a way around the budget.
     let third = waiting(&small, SMALL_BYTES_MAX).await;
     assert!(at_once(other.take(SMALL_BYTES_MAX, true)).await.is_some());
     drop(first);
+
     let _third = at_once(third).await.unwrap();
     // A producer with many small requests in flight uses the budget while it has space.
     drop(all);
@@ -71,11 +74,13 @@ async fn small_requests_on_many_connections_have_a_limit_and_leave_space_for_oth
     for one in &flood {
         held.extend(at_once(one.take(SMALL_BYTES_MAX, true)).await);
     }
+
     assert_eq!(
         held.len() * SMALL_BYTES_MAX,
         3 * MIB / 2 + 4 * MIB,
         "her share of the reserves, and of the budget"
     );
+
     let [bob, eve] = ["bob", "eve"].map(|user| connection(&node, user));
     let _rest_of_budget = bob.take(4 * MIB, true).await;
     assert!(at_once(bob.take(SMALL_BYTES_MAX, true)).await.is_some());
@@ -89,12 +94,14 @@ async fn a_smaller_request_overtakes_but_no_request_starves() {
     let mut held = busy.take(MIB, true).await;
     let mut queued = waiting(&large, 4 * MIB).await;
     let mut overtaken = 0;
+
     // The busy connection always has a request in the budget.
     while let Some(next) = at_once(busy.take(MIB, true)).await {
         held = next;
         overtaken += 1;
         assert!(overtaken < 100, "the large request starves");
     }
+
     drop(held);
     assert!(overtaken > 0 && at_once(&mut queued).await.is_some());
 }
@@ -129,7 +136,8 @@ async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
     ] {
         let node = RequestBudget::new(&broker(), 8 * MIB);
         let [holder, bob] = ["eve", "bob"].map(|user| connection(&node, user));
-        let (share, _half) = (holder.take(4 * MIB, true).await, bob.take(4 * MIB, true).await);
+        let share = holder.take(4 * MIB, true).await;
+        let _half = bob.take(4 * MIB, true).await;
         let other = connection(&node, waiter.unwrap_or_default());
         let _queued = if waiter.is_some() { Some(waiting(&other, MIB).await) } else { None };
         assert_eq!(closed(&holder, &share, rate).await, expected, "{rate} bytes/s, {waiter:?} waits");
@@ -141,7 +149,8 @@ async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
 async fn a_complete_request_is_given_up_only_if_its_memory_is_wanted() {
     let node = RequestBudget::new(&broker(), 8 * MIB);
     let [holder, bob, carol] = ["eve", "bob", "carol"].map(|user| connection(&node, user));
-    let (share, _half) = (holder.take(4 * MIB, true).await, bob.take(4 * MIB, true).await);
+    let share = holder.take(4 * MIB, true).await;
+    let _half = bob.take(4 * MIB, true).await;
     share.note_missing(0);
     assert!(timeout(10 * STALL, holder.stalled(STALL)).await.is_err());
     let _queued = waiting(&carol, MIB).await;
@@ -158,6 +167,7 @@ async fn clients_that_may_not_write_have_shares_of_one_small_part() {
     let _other = at_once(mallory.take(4 * MIB, false)).await.expect("one reader does not stop another one");
     let mut fetch = Box::pin(reader.take(2 * SMALL_BYTES_MAX, false));
     assert!(at_once(&mut fetch).await.is_none());
+
     let _half = at_once(bob.take(4 * MIB, true)).await.unwrap();
     let _rest = at_once(carol.take(2 * MIB, true)).await.unwrap();
     assert_eq!(closed(&eve, &held, 1).await, Some((Stalled::Incomplete, 4)));

@@ -28,6 +28,7 @@ impl World {
         let mut world = Self::new();
         world.engine.write_checkpoint(&genesis_checkpoint(OTHER, &[NodeId(0)], &[GROUP, OTHER])).unwrap();
         world.thread.machines.reopen(OTHER).unwrap();
+
         let open = Command::OpenLogs { logs: vec![OpenLog::first(OTHER_LOG, 1 << 20)] };
         let entries = vec![committed(2, open), committed(3, append_to(OTHER_LOG))];
         world.thread.apply(ApplyTask { group: OTHER, entries });
@@ -58,6 +59,7 @@ fn two_groups_are_applied_at_the_same_time() {
             entries: vec![committed(4, append_to(log)), committed(5, needs_queues)],
         })
     };
+
     let mut inputs = Vec::from([(GROUP, LOG), (OTHER, OTHER_LOG)].map(task));
     let thread = &mut world.thread;
     let [one, other] = [GROUP, OTHER].map(|group| readers.queues(group).unwrap());
@@ -105,6 +107,7 @@ fn a_failed_write_halts_only_its_group_with_and_without_buffers() {
         world.disk.inject(Fault::next(Operation::Write, Failure::Io).on_path("logs/2/"));
         world.append_to_both(4..=5);
         assert_eq!(world.engine.write_buffers(), buffers);
+
         world.later();
         world.thread.flush_due_buffers();
         let mut halts = world.told();
